@@ -62,6 +62,12 @@ routes.post("/events", (_, response) => {
 });
 
 routes.get("/feed", (_, response) => response.writeHead(200, { "content-type": "text/event-stream" }).write("data: first\n\n"));
+routes.all("/ticks", (request, response) => {
+  let left = Number(query(request).count ?? Infinity);
+  response.writeHead(200, { "content-type": "text/event-stream" }).write("data: tick\n\n");
+  const ticking = setInterval(() => (--left > 0 ? response.write("data: tick\n\n") : response.end()), 200);
+  response.on("close", () => clearInterval(ticking));
+});
 routes.get("/form", (_, response) => {
   response.writeHead(200, { "content-type": "text/html", "referrer-policy": "no-referrer" });
   response.end('<form method="post" action="/echo"><button>Order</button></form>');

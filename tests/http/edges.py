@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks a name that is also a tunnel, requests that an h2c server declines, and more streams than a session has channels.
+"""Checks a name that is also a tunnel, requests that an h2c server declines, event streams in a drain, and more streams than a session has channels.
 
     edges.py QMESH
 """
@@ -7,7 +7,9 @@
 import contextlib
 import resource
 import socket
+import time
 from collections import Counter
+from http.client import HTTPConnection, HTTPResponse, IncompleteRead
 from pathlib import Path
 
 from web import PATIENCE, Web, ask, free_port, wait, web
@@ -50,6 +52,36 @@ def check_declined(here: Web) -> None:
         here.expect(response.status == 200 and int(ask(port, "GET", "/ran").body) == before + 1, f"{path}: {response}")
 
 
+def check_drains(here: Web) -> None:
+    """Stops a forwarder, a proxy, a gateway and an exposer. Each has a new subscription, and a POST whose events take 3 s."""
+
+    def ticks(port: int, service: str, method: str, query: str = "") -> HTTPResponse:
+        connection = HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
+        connection.request(method, f"/ticks{query}", headers={"Host": f"{service}.mesh", "Connection": "close"})
+        return connection.getresponse()
+
+    server = here.express()
+    here.member(server, "staying")
+    ports = [(way.port, way.service) for way in here.ways("staying")]
+    nodes = here.running[-3:]
+    nodes.append(here.member(server, "leaving"))
+    ports.append((here.forward("leaving", "--name", "to-leaving", "--protocol", "http"), "leaving"))
+    subscriptions = [ticks(port, service, "GET") for port, service in ports]
+    results = [ticks(port, service, "POST", "?count=15") for port, service in ports]
+    began = time.monotonic()
+    for node in nodes:
+        node.terminate()
+    for subscription in subscriptions:
+        with contextlib.suppress(IncompleteRead, ConnectionResetError):
+            here.expect(False, f"a cut subscription looks complete: {subscription.read()!r}")
+    seconds = time.monotonic() - began
+    here.expect(seconds < 3, f"the subscriptions have ended after {seconds:.1f} s")
+    for result in results:
+        here.expect(result.read().count(b"tick") == 15, "a POST has lost events")
+    here.expect(all(node.wait(10) == 0 for node in nodes), "a node has failed")
+    print(f"a drain ends subscriptions after {seconds:.1f} s, and itself after {time.monotonic() - began:.1f} s")
+
+
 def check_streams(here: Web) -> None:
     here.member(here.express(), "feeds")
     port = here.forward("feeds", "--name", "to-feeds")
@@ -81,6 +113,7 @@ def main() -> None:
     with web() as here:
         check_migration(here)
         check_declined(here)
+        check_drains(here)
         check_streams(here)
 
 

@@ -8,22 +8,13 @@ use http::{
 };
 use http_body::Frame;
 use qmesh::{Failure, NodeRef};
-use qmesh_ingress::open_ended::{OpenEnded, endless_due, long_poll_due};
+use qmesh_ingress::open_ended::{OpenEnded, endless_due, long_poll_due, subscription};
 
-use crate::{
-    body::Body,
-    headers::{self, EVENT_STREAM},
-    websocket,
-};
+use crate::{body::Body, headers, websocket};
 
-/// The prefixes of the content types that are a sequence of messages. Any other body is a download.
-const STREAM_TYPES: [&str; 5] = [
-    EVENT_STREAM,
-    "application/grpc",
-    "application/connect+",
-    "application/x-ndjson",
-    "multipart/x-mixed-replace",
-];
+/// The prefixes of the content types whose messages may be endless, apart from event streams.
+const STREAM_TYPES: [&str; 4] =
+    ["application/grpc", "application/connect+", "application/x-ndjson", "multipart/x-mixed-replace"];
 
 /// What a request has shown about the end of its exchange.
 pub(crate) struct Ending<'a> {
@@ -59,15 +50,17 @@ impl<'a> Ending<'a> {
         {
             return response.map(|body| websocket::close_when(body, endless_due(self.node.clone()).boxed()));
         }
-        if !response.body().is_streamed() || !is_stream(headers) {
+        if !response.body().is_streamed() || headers.contains_key(CONTENT_LENGTH) {
+            return response;
+        }
+        // An `EventSource` sends GET, and reconnects. Events that answer a POST are usually one result in parts.
+        if self.is_get && headers::is_event_stream(headers) {
+            return response.map(|body| Body::of(subscription(self.node.clone(), body.frames())));
+        }
+        if !is_stream(headers) {
             return response;
         }
         let streams = self.streams.unwrap_or_else(|| OpenEnded::new(self.node.clone()));
-        // An `EventSource` sends GET, and reconnects. Events that answer a POST are usually one result in parts.
-        if self.is_get && headers::is_event_stream(headers) {
-            return response
-                .map(|body| Body::of(streams.subscription().download_of(body.frames(), size_of_events)));
-        }
         response.map(|body| Body::of(streams.download_of(body.frames(), size)))
     }
 }
@@ -75,16 +68,8 @@ impl<'a> Ending<'a> {
 fn is_stream(headers: &HeaderMap) -> bool {
     let Some(content_type) = headers.get(CONTENT_TYPE) else { return false };
     STREAM_TYPES.iter().any(|prefix| content_type.as_bytes().starts_with(prefix.as_bytes()))
-        && !headers.contains_key(CONTENT_LENGTH)
 }
 
 fn size(frame: &Frame<Bytes>) -> usize {
     frame.data_ref().map_or(0, Bytes::len)
-}
-
-/// Comments only keep the connection open, and have no size.
-fn size_of_events(frame: &Frame<Bytes>) -> usize {
-    let is_field = |line: &[u8]| !line.is_empty() && !line.starts_with(b":");
-    let has_field = |data: &&Bytes| data.split(|byte| matches!(byte, b'\r' | b'\n')).any(is_field);
-    frame.data_ref().filter(has_field).map_or(0, Bytes::len)
 }

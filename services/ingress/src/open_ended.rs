@@ -16,8 +16,6 @@ use tokio_util::sync::CancellationToken;
 const ENDLESS_GRACE: Duration = Duration::from_secs(1);
 /// An exchange counts as endless if it is older than this and than the drain timeout when the drain begins.
 const ENDLESS_AGE_MIN: Duration = Duration::from_secs(25);
-/// A subscription counts as endless after this time without an event.
-const SUBSCRIPTION_IDLE_MAX: Duration = Duration::from_secs(5);
 /// Streams that have averaged this many bytes per second are a transfer. An uploaded item counts as at least that many.
 const TRANSFER_RATE_MIN: u64 = 4 << 10;
 /// A stream that has waited this long for its reader is a transfer too.
@@ -33,16 +31,14 @@ const JUDGE_EVERY: Duration = Duration::from_millis(250);
 pub struct OpenEnded {
     node: NodeRef,
     stop: Option<CancellationToken>,
-    is_subscription: bool,
     opened_at: Instant,
     traffic: Arc<Mutex<Traffic>>,
     cut: CancellationToken,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Traffic {
     bytes: u64,
-    last_item_at: Instant,
     has_waited_for_reader: bool,
 }
 
@@ -61,20 +57,30 @@ pub async fn endless_due(node: NodeRef) -> Failure {
     failure()
 }
 
+/// Fails a stream when [`endless_due`] resolves. This is for server-sent events that answer a GET, whose client then reconnects.
+#[must_use]
+pub fn subscription<T: Send + 'static>(
+    node: NodeRef,
+    mut events: impl Stream<Item = Result<T, Failure>> + Send + Unpin + 'static,
+) -> Receiver<T> {
+    let mut due = endless_due(node).boxed();
+    Receiver::from_stream(stream::poll_fn(move |cx| match due.poll_unpin(cx) {
+        Poll::Ready(failure) => Poll::Ready(Some(Err(failure))),
+        Poll::Pending => events.poll_next_unpin(cx),
+    }))
+}
+
 impl OpenEnded {
     /// Follows the drain of this node.
     #[must_use]
     pub fn new(node: NodeRef) -> Self {
-        let opened_at = Instant::now();
-        let traffic =
-            Arc::new(Mutex::new(Traffic { bytes: 0, last_item_at: opened_at, has_waited_for_reader: false }));
-        Self { node, stop: None, is_subscription: false, opened_at, traffic, cut: CancellationToken::new() }
-    }
-
-    /// Declares a stream of events, whose client reconnects. It is never a download, and also ends when it is idle.
-    #[must_use]
-    pub fn subscription(self) -> Self {
-        Self { is_subscription: true, ..self }
+        Self {
+            node,
+            stop: None,
+            opened_at: Instant::now(),
+            traffic: Arc::default(),
+            cut: CancellationToken::new(),
+        }
     }
 
     /// Also starts the grace period when `stop` is cancelled, for a server that leaves before its node.
@@ -134,12 +140,8 @@ impl OpenEnded {
                 return due.poll_unpin(cx).map(|()| Some(Err(failure())));
             };
             if let Some(Ok(item)) = &next {
-                let now = *yielded_at.insert(Instant::now());
-                if let bytes @ 1.. = size(item) {
-                    let mut traffic = traffic.lock();
-                    traffic.bytes += bytes as u64;
-                    traffic.last_item_at = now;
-                }
+                yielded_at = Some(Instant::now());
+                traffic.lock().bytes += size(item) as u64;
             }
             Poll::Ready(next)
         }))
@@ -148,23 +150,17 @@ impl OpenEnded {
     fn due(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.stop.clone().unwrap_or_default().run_until_cancelled(self.node.draining()).await;
-            let began_at = Instant::now();
-            let grace = grace(&self.node, self.opened_at);
-            sleep(self.node.stream_grace().unwrap_or(ENDLESS_GRACE)).await;
-            while !self.must_end(began_at.elapsed() >= grace) {
+            sleep(grace(&self.node, self.opened_at)).await;
+            while self.is_transfer() {
                 sleep(JUDGE_EVERY).await;
             }
             self.cut.cancel();
         })
     }
 
-    fn must_end(&self, is_grace_over: bool) -> bool {
-        let Traffic { bytes, last_item_at, has_waited_for_reader } = *self.traffic.lock();
-        if self.is_subscription {
-            return is_grace_over || last_item_at.elapsed() >= SUBSCRIPTION_IDLE_MAX;
-        }
-        let rate = bytes / self.opened_at.elapsed().as_secs().max(1);
-        is_grace_over && !has_waited_for_reader && rate < TRANSFER_RATE_MIN
+    fn is_transfer(&self) -> bool {
+        let Traffic { bytes, has_waited_for_reader } = *self.traffic.lock();
+        has_waited_for_reader || bytes / self.opened_at.elapsed().as_secs().max(1) >= TRANSFER_RATE_MIN
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::{
 use crate::host::{Host, NodeProcess};
 
 pub(crate) const OK: &[u8] = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 4\r\n\r\ndone";
-const ENDLESS: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\r\ndata: first\n\n";
+const ENDLESS: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-type: application/x-ndjson\r\n\r\n\"first\"\n";
 const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: web.mesh\r\n\r\n";
 
 /// A port that refuses connections until it listens.

@@ -16,7 +16,7 @@ use http::{
 use http_body::Body as _;
 use hyper::body::Incoming;
 use qmesh::{Caller, Code, raw::RawBody};
-use qmesh_ingress::Named;
+use qmesh_ingress::{Named, open_ended::subscription};
 use qmesh_schema::{Contract, Form, Method};
 
 use self::{download::Framing, routes::Target};
@@ -142,8 +142,12 @@ impl Json {
         let mut response = match result.body {
             RawBody::Value(_) if method.one_way => body::empty(StatusCode::ACCEPTED),
             RawBody::Value(value) => body::typed(StatusCode::OK, JSON, body::full(value)),
-            RawBody::Items(items) => {
-                download::response(Framing::accepted(&head.headers), items, trailers.unwrap_or_default())
+            RawBody::Items(mut items) => {
+                let framing = Framing::accepted(&head.headers);
+                if head.method == http::Method::GET && matches!(framing, Framing::Events) {
+                    items = subscription(self.shared.node.clone(), items);
+                }
+                download::response(framing, items, trailers.unwrap_or_default())
             }
         };
         response.extensions_mut().insert(self.shared.memory.account(&authenticated.caller));

@@ -164,12 +164,21 @@ pub(crate) fn post<B>(path: &str, headers: &[(&str, &str)], body: B) -> Request<
     request
 }
 
-/// A node that stops within a step only if it ends its streams early.
-pub(crate) fn with_short_grace(node: NodeBuilder) -> NodeBuilder {
-    node.configure(|config| {
-        config.drain_timeout = 2 * STEP_TIMEOUT;
-        config.stream_grace = Some(Duration::from_millis(100));
-    })
+/// Gives a node the default drain timeout, instead of the fixture's short one.
+pub(crate) fn with_default_drain(node: NodeBuilder) -> NodeBuilder {
+    node.configure(|config| config.drain_timeout = Config::default().drain_timeout)
+}
+
+/// Drains a node once its streams have this `age`, in virtual time. Checks that `ending` then ends within 3 s, and the drain soon after.
+pub(crate) async fn drain_at<T>(node: &Node, age: Duration, ending: impl Future<Output = T>) -> T {
+    qmesh_test_support::clock::run_while_idle(40);
+    tokio::time::sleep(age).await;
+    let (stopped, ended) = tokio::join!(
+        timeout(Duration::from_secs(10), Box::pin(node.shutdown())),
+        timeout(Duration::from_secs(3), Box::pin(ending))
+    );
+    stopped.expect("the drain must not wait for the stream");
+    ended.expect("the stream must end early")
 }
 
 fn builder(name: &str, identity: &Identity, network: &MemoryNetwork) -> NodeBuilder {

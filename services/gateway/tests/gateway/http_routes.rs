@@ -1,5 +1,7 @@
 //! The routes of `google.api.http`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
@@ -9,7 +11,7 @@ use qmesh_schema::{Contract, Lock};
 use serde_json::{Value, json};
 
 use crate::{
-    fixture::{Fixture, FullResponse, eventually, open_gateway, with_cart},
+    fixture::{Fixture, FullResponse, drain_at, eventually, open_gateway, with_cart, with_default_drain},
     protos::Echo,
 };
 
@@ -243,4 +245,13 @@ fn an_invalid_rule_is_reported_and_a_lost_route_is_a_breaking_change() {
     let breaks = qmesh_schema::check(&lock(old), &lock(new)).unwrap();
     let changes: Vec<_> = breaks.iter().map(|found| found.change.as_str()).collect();
     assert_eq!(changes, ["loses the route GET /v1/mended"]);
+}
+
+#[tokio::test]
+async fn a_drain_fails_a_new_event_stream_of_a_get() {
+    let mesh = Fixture::start_with(open_gateway(), with_default_drain, |node| books().serve(node)).await;
+    let request = Request::get("/v1/books/endless:watch").header("accept", "text/event-stream");
+    let events = mesh.http1(request.body(Full::<Bytes>::default()).unwrap()).await;
+    let response = drain_at(&mesh.front, Duration::ZERO, FullResponse::read(events)).await;
+    assert!(response.text().contains("event: error\n"), "{response:?}");
 }

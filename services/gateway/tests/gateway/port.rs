@@ -15,7 +15,8 @@ use tokio::{
 
 use crate::{
     fixture::{
-        Fixture, FullResponse, STEP_TIMEOUT, eventually, open_gateway, post, with_cart, with_short_grace,
+        Fixture, FullResponse, STEP_TIMEOUT, drain_at, eventually, open_gateway, post, with_cart,
+        with_default_drain,
     },
     probe::Signals,
 };
@@ -263,12 +264,12 @@ async fn a_drain_closes_the_port_finishes_calls_and_fails_streams() {
 }
 
 #[tokio::test]
-async fn a_drain_fails_an_endless_stream_after_the_grace_period() {
+async fn a_drain_fails_a_stream_that_is_older_than_its_timeout() {
     let signals = Signals::new();
-    let mesh = Fixture::start_with(open_gateway(), with_short_grace, signals.serve()).await;
+    let mesh = Fixture::start_with(open_gateway(), with_default_drain, signals.serve()).await;
     let stream = mesh.http1(endless_stream_request("{}")).await;
-    timeout(STEP_TIMEOUT, mesh.front.shutdown()).await.unwrap();
-    assert_eq!(FullResponse::read(stream).await.json()["error"]["reason"], "unavailable");
+    let response = drain_at(&mesh.front, Duration::from_secs(26), FullResponse::read(stream)).await;
+    assert_eq!(response.json()["error"]["reason"], "unavailable");
 }
 
 #[tokio::test]

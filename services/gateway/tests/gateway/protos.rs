@@ -67,6 +67,9 @@ impl RawService for Echo {
         self.requests.lock().push(call.arguments.clone());
         Ok(match call.upload {
             Some(items) => RawBody::Items(items),
+            None if method.is_server_streaming() && call.arguments.ends_with(b"endless") => {
+                RawBody::Items(Receiver::from_stream(futures_util::stream::pending()))
+            }
             None if method.is_server_streaming() => RawBody::Items(Receiver::of(vec![call.arguments; 2])),
             None => RawBody::Value(call.arguments),
         }

@@ -26,7 +26,6 @@ struct Case {
     content_type: &'static str,
     /// One for each second.
     items: usize,
-    /// 0 sends the comments of an event stream.
     item_bytes: usize,
     /// The seconds of the drain after which it fails. `None` if it completes.
     fails_after: Option<u64>,
@@ -50,7 +49,7 @@ fn paced(items: usize, bytes: usize) -> Body {
     }
     Body::from_stream(stream::iter(0..items).then(move |_| async move {
         sleep(SECOND).await;
-        Ok::<_, Failure>(if bytes == 0 { ": ping\n\n".into() } else { pattern(bytes) })
+        Ok::<_, Failure>(pattern(bytes))
     }))
 }
 
@@ -100,20 +99,20 @@ async fn drain_with(node: usize, age: Duration, cases: &[Case]) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn endless_streams_fail_after_their_grace_period() {
     for node in [CALLER, SERVER] {
-        let events = Case { content_type: EVENTS, ..ENDLESS };
-        let busy = Case { method: "GET", item_bytes: 8192, ..events };
+        let events = Case { method: "GET", content_type: EVENTS, ..ENDLESS };
+        let busy = Case { item_bytes: 8192, ..events };
         assert!(drain_with(node, OLD, &[ENDLESS, events, busy]).await <= 2);
-        assert!(drain_with(node, 5 * SECOND, &[Case { item_bytes: 0, ..busy }]).await <= 2);
+        assert!(drain_with(node, SECOND, &[events, busy]).await <= 2);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn finite_streams_downloads_uploads_and_ordinary_requests_finish() {
-    let young =
-        [FINITE, Case { method: "GET", content_type: EVENTS, ..FINITE }, Case { method: "GET", ..SLOW }];
+    let young = [FINITE, Case { content_type: EVENTS, ..FINITE }, Case { method: "GET", ..SLOW }];
     let long = Case { items: 45, ..FINITE };
     let old = [
         Case { method: "GET", content_type: "text/csv", ..long },
+        Case { content_type: EVENTS, ..long },
         Case { item_bytes: 8192, ..long },
         Case { uploads: 44, ..long },
         Case { head_after: 45 * SECOND, ..SLOW },

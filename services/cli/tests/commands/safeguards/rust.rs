@@ -86,7 +86,11 @@ pub(super) async fn http(node: &NodeRef, backend: Backend) -> Served {
         let method = request.uri().path()[1..].to_owned();
         async move {
             if method == "feed" {
-                let events = StreamBody::new(stream::pending::<Result<Frame<Bytes>, Infallible>>());
+                let ticks = stream::repeat(Bytes::from_static(b"data: tick\n\n")).then(|event| async move {
+                    tokio::time::sleep(Duration::from_millis(500)).await;
+                    Ok::<_, Infallible>(Frame::data(event))
+                });
+                let events = StreamBody::new(ticks.boxed());
                 return Response::builder()
                     .header("content-type", "text/event-stream")
                     .body(Either::Left(events));

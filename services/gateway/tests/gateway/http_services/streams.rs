@@ -151,7 +151,7 @@ async fn a_withdrawn_token_or_rule_cuts_streams_uploads_and_websockets() {
 #[tokio::test]
 async fn a_drain_waits_for_a_stream_and_then_cuts_the_rest() {
     let (mesh, signals) = start(open_gateway()).await;
-    let rest = events(mesh.http1(get("/orders/events", &[])).await).await;
+    let rest = events(mesh.http1(post("/orders/events", &[], Full::<Bytes>::default())).await).await;
     let upgraded = socket(mesh.http1(get("/orders/socket", &UPGRADE)).await).await;
     tokio::join!(mesh.front.shutdown(), assert_closed(upgraded), async {
         eventually("the port closes", async || TcpStream::connect(mesh.address()).await.is_err()).await;
