@@ -138,7 +138,7 @@ impl Messages {
         let drain = Arc::new(self.node.hold_drain());
         self.node.supervise("workers/consumers", move || {
             let in_use = in_use.clone();
- let drain = Arc::clone(&drain);
+            let drain = Arc::clone(&drain);
             let node = node.clone();
             let offer = Arc::clone(&offer);
             let mailbox = mailbox.clone();
@@ -146,29 +146,34 @@ impl Messages {
             let request = request.clone();
             let mut opened = opened.take();
             async move {
-            let _in_use = in_use;
-                        let mut backoff = REOPEN_BACKOFF;
-            let stopped = || stopped(&offer, &drain);
-            loop {
-                let ended = match opened {
-                    Some(Ok(deliveries)) => deliver_all(&offer, deliveries, stopped()).await,
- Some(Err(error)) => Err(error),
- // The loop has restarted.
- None => Ok(()),
-                };
-                let reopening = async {
-                    if let Err(error) = ended {
-                        tracing::warn!(target: "qmesh::host", mailbox, %error, "cannot receive from the mailbox, and will retry");
-                        sleep(backoff.next_delay(node.random())).await;
+                let _in_use = in_use;
+                let mut backoff = REOPEN_BACKOFF;
+                let stopped = || stopped(&offer, &drain);
+                loop {
+                    let ended = match opened {
+                        Some(Ok(deliveries)) => deliver_all(&offer, deliveries, stopped()).await,
+                        Some(Err(error)) => Err(error),
+                        // The loop has restarted.
+                        None => Ok(()),
+                    };
+                    let reopening = async {
+                        if let Err(error) = ended {
+                            tracing::warn!(
+                                target: "qmesh::host",
+                                mailbox,
+                                %error,
+                                "cannot receive from the mailbox, and will retry"
+                            );
+                            sleep(backoff.next_delay(node.random())).await;
+                        }
+                        offer.worker.until_responsive(true).await;
+                        mailboxes.receive(request.clone()).await
+                    };
+                    tokio::select! {
+                        biased;
+                        () = stopped() => return,
+                        reopened = reopening => opened = Some(reopened),
                     }
-                    offer.worker.until_responsive(true).await;
-                    mailboxes.receive(request.clone()).await
-                };
-                tokio::select! {
-                    biased;
-                    () = stopped() => return,
-                    reopened = reopening => opened = Some(reopened),
-                }
                 }
             }
         });
@@ -203,8 +208,10 @@ impl Messages {
                 let _in_use = in_use;
                 let mut subscription = subscription.lock().await;
                 // A restart of the topic service ends its subscriptions, which the worker cannot see.
-while let Err(error) = notify_all(&offer, &mut subscription, interrupted, stopped(&offer, &drain)).await {
-                    tracing::warn!(target: "qmesh::host", filter, %error, "the subscription has ended; renewing it");
+                while let Err(error) =
+                    notify_all(&offer, &mut subscription, interrupted, stopped(&offer, &drain)).await
+                {
+                    tracing::warn!(target: "qmesh::host", filter, %error, "renewing an ended subscription");
                     interrupted = true;
                     tokio::select! {
                         biased;
