@@ -10,12 +10,12 @@ FIRST = 11_000
 
 
 def candidates() -> Iterator[int]:
-    """Yields each port once, excluding the system's ephemeral port range."""
+    """Returns each port once, excluding the ephemeral range. Threads can share this iterator, unlike a generator."""
     with open("/proc/sys/net/ipv4/ip_local_port_range") as file:
         low, high = map(int, file.read().split())
     ports = [port for port in range(FIRST, 1 << 16) if not low <= port <= high]
     random.shuffle(ports)
-    yield from ports
+    return iter(ports)
 
 
 UNUSED = candidates()
