@@ -239,7 +239,11 @@ async fn each_call_gets_its_own_stored_reply_on_postgres() {
 }
 
 /// Forwards a connection to a socket, and delays the responses by a round trip.
-async fn forward_with_delay(mut client: TcpStream, socket: PathBuf) -> anyhow::Result<()> {
+async fn forward_with_delay(
+    mut client: TcpStream,
+    socket: PathBuf,
+    round_trip: Duration,
+) -> anyhow::Result<()> {
     let mut server = UnixStream::connect(socket).await?;
     client.set_nodelay(true)?;
     let (mut from_client, mut to_client) = client.split();
@@ -248,7 +252,7 @@ async fn forward_with_delay(mut client: TcpStream, socket: PathBuf) -> anyhow::R
     let read = async move {
         let mut buffer = vec![0; 64 << 10];
         while let length @ 1.. = from_server.read(&mut buffer).await? {
-            delay.send((Instant::now() + ROUND_TRIP, Bytes::copy_from_slice(&buffer[..length]))).await?;
+            delay.send((Instant::now() + round_trip, Bytes::copy_from_slice(&buffer[..length]))).await?;
         }
         anyhow::Ok(())
     };
@@ -266,13 +270,15 @@ async fn forward_with_delay(mut client: TcpStream, socket: PathBuf) -> anyhow::R
 #[ignore = "a measurement that needs PostgreSQL; `tests/long lookups` runs it"]
 async fn the_time_of_idempotent_calls_with_a_distant_database() {
     let server = postgres::Server::start();
+    let round_trip = std::env::var("QMESH_ROUND_TRIP_MS")
+        .map_or(ROUND_TRIP, |millis| Duration::from_millis(millis.parse().unwrap()));
     let socket = server.file(&format!(".s.PGSQL.{}", server.port()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url =
         format!("host=127.0.0.1 port={} user=qmesh dbname=postgres", listener.local_addr().unwrap().port());
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
-            tokio::spawn(forward_with_delay(client, socket.clone()));
+            tokio::spawn(forward_with_delay(client, socket.clone(), round_trip));
         }
     });
     let tally = local(Postgres::at(&url).unwrap()).await;
