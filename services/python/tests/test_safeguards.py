@@ -72,7 +72,7 @@ async def test_a_chosen_limit_is_kept_and_its_deadlock_fails_the_nested_call() -
         async def try_child(self) -> bool:
             try:
                 await asyncio.wait_for(qmesh.client(Single).child(), 0.5)
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 return False
             return True
 
@@ -81,7 +81,7 @@ async def test_a_chosen_limit_is_kept_and_its_deadlock_fails_the_nested_call() -
 
     async with qmesh.serve(Single()):
         single = qmesh.client(Single)
-        assert await asyncio.gather(single.parent(), single.parent()) == ["deadline_exceeded"] * 2
+        assert list(await asyncio.gather(single.parent(), single.parent())) == ["deadline_exceeded"] * 2
         assert not await single.try_child()
 
 
