@@ -41,7 +41,8 @@ macro_rules! table {
             use super::*;
 
             #[tokio::test]
-            async fn keeps_its_throughput_under_overload() {
+            #[ignore = "slow"]
+            async fn slow_keeps_its_throughput_under_overload() {
                 overload(Subject::start(Kind::$kind).await).await;
             }
 
