@@ -452,7 +452,9 @@ impl EntityManager {
                 // Ignore a send error, which means that the service has stopped.
                 drop(sender.send(Event::BackoffElapsed(key)).await);
             });
-        } else if let Some(failure) = entity.refusal(&self.parts.settings.queue, false, now) {
+        } else if let Some(failure) =
+            entity.refusal(&self.parts.settings.queue.clone().with_max(0), false, now)
+        {
             self.reject_queued_calls(key, &failure);
         }
     }
