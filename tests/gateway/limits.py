@@ -10,6 +10,7 @@ import contextlib
 import json
 import re
 import resource
+import select
 import socket
 import subprocess
 import sys
@@ -140,13 +141,13 @@ def calls(node: Node) -> None:
 def http2(node: Node) -> None:
     node.start(*SERVE)
     channel: Any = node.held.enter_context(grpc.insecure_channel(f"127.0.0.1:{node.ports['gateway']}"))
-    every_minute = b"\x08\xe0\xd4\x03"
-    streams = [channel.unary_stream(TICKS[0])(every_minute) for _ in range(HTTP2_STREAMS - 1)]
+    watch = channel.unary_stream("/grpc.health.v1.Health/Watch")
+    streams = [watch(b"") for _ in range(HTTP2_STREAMS - 1)]
     for stream in streams:
-        stream.initial_metadata()
+        next(stream)
     channel.unary_unary(SAY[0])(b"", timeout=PATIENCE)
-    last = channel.unary_stream(TICKS[0])(every_minute)
-    last.initial_metadata()
+    last = watch(b"")
+    next(last)
     queued = channel.unary_unary(SAY[0]).future(b"")
     node.reports("gateway.requests_per_connection")
     last.cancel()
@@ -189,10 +190,11 @@ def tunnel(node: Node) -> None:
     server = node.held.enter_context(socket.create_server(("127.0.0.1", 0)))
     address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
     node.here.node("qmesh", "expose", address, "--as", "sink")
-    # The server never closes, so the connection that finds the port open keeps the only place.
-    node.start("forward", "sink", limits="tcp.connections=1", ports=("port",))
-    node.connect("port")
-    agree("a further connection is closed", is_closed(node.connect("port")), True)
+    # The server never closes. The connections of a burst race for the only place.
+    waiting = select.poll()
+    for _ in range(2):
+        waiting.register(node.connect("port"), select.POLLRDHUP)
+    agree("a further connection is closed", bool(waiting.poll(PATIENCE * 1000)), True)
     node.reports("tcp.connections")
 
 
