@@ -63,11 +63,13 @@ pub enum LogFormat {
 struct TimeOfDay;
 
 /// Formats info-level mesh events for a terminal, without their [`HIDDEN_FIELDS`]. Omits the start of internal
-/// services, unless the filter has a debug level.
+/// services, and what `qmesh up` already logs, unless the filter has a debug level.
 struct BriefFormat<E> {
     /// The formatter for all other lines.
     full: E,
     is_terminal: bool,
+    /// Whether `qmesh up` merges this log with that of its own node, which reports the same peers.
+    is_merged: bool,
 }
 
 /// The filter in `RUST_LOG`. Other programs also read that variable, so an empty or invalid value counts as
@@ -95,10 +97,13 @@ pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
         .log_internal_errors(false);
     match format {
         LogFormat::Text => {
+            let is_merged = env::var_os("QMESH_COPY").is_some();
             let log = log.compact().with_ansi(terminal::has_colours(&io::stderr())).with_target(false);
-            install_subscriber(
-                log.with_timer(TimeOfDay).map_event_format(|full| BriefFormat { full, is_terminal }),
-            )
+            install_subscriber(log.with_timer(TimeOfDay).map_event_format(|full| BriefFormat {
+                full,
+                is_terminal,
+                is_merged,
+            }))
         }
         LogFormat::Json => install_subscriber(log.json().with_ansi(false)),
     }
@@ -139,11 +144,16 @@ pub fn parse_filter(text: &str) -> Result<String, String> {
 
 /// Whether qmesh has marked a line as the regular start of an internal service.
 fn is_internal(event: &Event<'_>) -> bool {
-    let mut is_marked = false;
-    if *event.metadata().level() == Level::INFO && event.metadata().target().starts_with("qmesh::") {
-        event.record(&mut |field: &Field, _value: &dyn fmt::Debug| is_marked |= field.name() == "internal");
-    }
-    is_marked
+    let metadata = event.metadata();
+    *metadata.level() == Level::INFO
+        && metadata.target().starts_with("qmesh::")
+        && has_value(event, "internal")
+}
+
+fn has_value(event: &Event<'_>, name: &str) -> bool {
+    let mut is_found = false;
+    event.record(&mut |field: &Field, _value: &dyn fmt::Debug| is_found |= field.name() == name);
+    is_found
 }
 
 // === impl Logs ===
@@ -171,11 +181,13 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        if is_internal(event) && LevelFilter::current() < LevelFilter::DEBUG {
+        let metadata = event.metadata();
+        let is_info_event = metadata.target() == events::TARGET && *metadata.level() == Level::INFO;
+        let is_repeated = self.is_merged && is_info_event && has_value(event, "peer");
+        if (is_repeated || is_internal(event)) && LevelFilter::current() < LevelFilter::DEBUG {
             return Ok(());
         }
-        let metadata = event.metadata();
-        if !self.is_terminal || metadata.target() != events::TARGET || *metadata.level() != Level::INFO {
+        if !self.is_terminal || !is_info_event {
             return self.full.format_event(context, writer, event);
         }
         let now = local_time::now();

@@ -90,6 +90,18 @@ async fn dev_names_the_flag_that_serves_mailboxes() {
 }
 
 #[tokio::test]
+async fn the_programs_of_up_do_not_repeat_its_events() {
+    let host = Host::new();
+    let procfile = format!("echo: '{}' serve echo.Echo", env!("CARGO_BIN_EXE_qmesh"));
+    std::fs::write(host.path().join("Procfile"), procfile).unwrap();
+    let mut up = start(&host, &["up", "--no-mailboxes", "--no-replicas"], &[]);
+    up.wait_for_stderr("joined").await;
+    up.signal("TERM");
+    let output = up.exited().await.stdout;
+    assert!(output.contains("service_ready") && !output.contains("session_up"), "{output}");
+}
+
+#[tokio::test]
 async fn a_host_with_a_mesh_of_its_own_is_told_to_join_its_seed() {
     let [first, second] = [Host::new(), Host::new()];
     let seed = first.plain_dev().await;
