@@ -190,6 +190,7 @@ def tunnel(node: Node) -> None:
     server = node.held.enter_context(socket.create_server(("127.0.0.1", 0)))
     address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
     node.here.node("qmesh", "expose", address, "--as", "sink")
+    node.start("forward", "sink", limits="tcp.connections=1", ports=("port",))
     # The server never closes. The connections of a burst race for the only place.
     waiting = select.poll()
     for _ in range(2):
