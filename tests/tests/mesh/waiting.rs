@@ -183,7 +183,7 @@ async fn the_limits_of_entities_can_be_set_refuse_quickly_and_are_reported() {
             let entity = desk.by_key(&(number % keys).to_string());
             pending.spawn(async move { entity.occupy().retries(0).await });
         }
-        let first = timeout(SECOND / 2, pending.join_next()).await.expect(limit.name());
+        let first = timeout(SECOND / 2, pending.join_next()).await.unwrap_or_else(|_| panic!("{limit}"));
         assert_eq!(first.unwrap().unwrap().unwrap_err().reason(), Reason::Overloaded);
         assert_reported(&mesh, SERVER, limit).await;
         pending.join_all().await;
