@@ -53,7 +53,7 @@ macro_rules! table {
 
             #[tokio::test]
             async fn ends_a_hang() {
-                hang(Subject::start(Kind::$kind).await).await;
+                hang(Subject::with_exclusive_timeout(Kind::$kind, Some(HANG_LIMIT)).await).await;
             }
 
             #[tokio::test]

@@ -55,8 +55,16 @@ impl Actor for Count {
     }
 }
 
-pub(super) async fn actor(node: &NodeRef, server: Server<ActorContract, Count>, backend: Backend) -> Served {
-    node.serve(server.dependency(backend).exclusive_timeout(HANG_LIMIT)).await.unwrap()
+pub(super) async fn actor(
+    node: &NodeRef,
+    mut server: Server<ActorContract, Count>,
+    backend: Backend,
+    exclusive_timeout: Option<Duration>,
+) -> Served {
+    if let Some(timeout) = exclusive_timeout {
+        server = server.exclusive_timeout(timeout);
+    }
+    node.serve(server.dependency(backend)).await.unwrap()
 }
 
 pub(super) async fn workflow(node: &NodeRef, backend: Backend) -> Served {

@@ -35,6 +35,14 @@ pub(super) struct Subject {
 
 impl Subject {
     pub(super) fn start(kind: Kind) -> LocalBoxFuture<'static, Self> {
+        Self::with_exclusive_timeout(kind, None)
+    }
+
+    /// The timeout applies to the kinds that are Rust actors.
+    pub(super) fn with_exclusive_timeout(
+        kind: Kind,
+        timeout: Option<Duration>,
+    ) -> LocalBoxFuture<'static, Self> {
         match kind {
             Kind::Worker | Kind::LimitedWorker | Kind::Imported => clock::run_while_idle(SPEED),
             _ => tokio::time::pause(),
@@ -52,7 +60,7 @@ impl Subject {
                 _mesh: mesh,
             };
             subject.serve_relay().await;
-            Box::pin(subject.serve()).await;
+            Box::pin(subject.serve(timeout)).await;
             subject.caller.call("ping", Duration::from_secs(10)).await.unwrap();
             subject
         })
@@ -70,16 +78,18 @@ impl Subject {
         self.served.push(self.caller.node.serve(relay).await.unwrap());
     }
 
-    async fn serve(&mut self) {
+    async fn serve(&mut self, timeout: Option<Duration>) {
         let node = &NodeRef::from(&self.server);
         let outside = self.caller.node.clone();
         let backend = self.backend.clone();
         let folder = self.folder.path();
         let entities = || ActorServer::per_key(|_| Count::default());
         let served = match self.caller.kind {
-            Kind::Plain => rust::actor(node, ActorServer::new(Count::default), backend).await,
-            Kind::Entity => rust::actor(node, entities(), backend).await,
-            Kind::Durable => rust::actor(node, entities().durable(MemoryStore::new()), backend).await,
+            Kind::Plain => rust::actor(node, ActorServer::new(Count::default), backend, timeout).await,
+            Kind::Entity => rust::actor(node, entities(), backend, timeout).await,
+            Kind::Durable => {
+                rust::actor(node, entities().durable(MemoryStore::new()), backend, timeout).await
+            }
             Kind::Workflow => rust::workflow(node, backend).await,
             Kind::Http => rust::http(node, backend).await,
             Kind::Imported => grpc::import(node, outside, folder, backend).await,
