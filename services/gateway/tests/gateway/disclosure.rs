@@ -60,7 +60,7 @@ trait Relay {
     /// Passes on a deliberate status with `?`.
     async fn pass(&self, cx: &Context, code: u32) -> Result<bool, CallError<Status>>;
     async fn flatten(&self, cx: &Context) -> Result<bool, String>;
-    async fn full(&self) -> Result<bool, CallError<MailboxError>>;
+    async fn full(&self) -> Result<bool, Status>;
     async fn convert(&self) -> Result<bool, Status>;
     async fn replica(&self) -> Result<bool, qmesh_replicas::Error>;
     async fn store(&self) -> Result<bool, CallError<MailboxError>>;
@@ -85,8 +85,9 @@ impl Relay for Broken {
         result
     }
 
-    async fn full(&self) -> Result<bool, CallError<MailboxError>> {
-        Err(CallError::Service(MailboxError::Full("any limit of the node secret".to_owned())))
+    async fn full(&self) -> Result<bool, Status> {
+        let error = MailboxError::Full("any limit of the node secret".to_owned());
+        Err(Status::new(Code::ResourceExhausted, error.to_string()))
     }
 
     async fn convert(&self) -> Result<bool, Status> {
