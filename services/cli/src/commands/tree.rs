@@ -34,6 +34,7 @@ use crate::{
   seeds             looks for nodes through which to join the mesh
 
 Other rows are loops or groups of tasks; `tasks: N` counts them.
+
 FOR is the time in the current state. OLDEST is the age of the oldest queued call.")]
 pub(crate) struct Args {
     /// The node to show, by name or id prefix (default: the connected node).
