@@ -71,12 +71,17 @@ async fn survive_restarts_and_backups(directory: &Path, store: &str) {
     map.delete("0").await.unwrap();
     replicas.map("m2").await.unwrap().set("kept", &1).await.unwrap();
     // The size of an update depends on the random client id. The log is compacted after 2,340 to 3,280 of them.
-    (0..3300).for_each(|_| insert(&document, 0, "x"));
-    document.saved().await.unwrap();
+    // A busy machine compacts it earlier, because its replay is slow, and it then grows again.
+    let mut was_compacted = false;
+    for batch in 1..=4 {
+        (0..825).for_each(|_| insert(&document, 0, "x"));
+        document.saved().await.unwrap();
+        let documents = administer(&node, directory, [SERVICES[1], "export"], json!({}), &[]).await;
+        was_compacted |= rows(&documents) < 1000.min(batch * 825);
+    }
     let maps = administer(&node, directory, [SERVICES[0], "export"], json!({}), &[]).await;
-    let documents = administer(&node, directory, [SERVICES[1], "export"], json!({}), &[]).await;
     assert_eq!(rows(&maps), 2500, "a row for each key, and none for its history");
-    assert!(rows(&documents) < 1000, "the log is compacted");
+    assert!(was_compacted, "the log is compacted");
     node.shutdown().await;
 
     let (node, replicas) = start(directory, store).await;
