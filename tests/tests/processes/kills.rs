@@ -121,6 +121,8 @@ async fn kill_during_one_way(over: Over) -> Result<()> {
     let mut sent = 0_u64;
     while timeout(secs(2), shapes.tell(sent)).await.is_ok_and(|sent| sent.is_ok()) {
         sent += 1;
+        // A send that has credit does not yield, and the other cases measure time in this task.
+        tokio::task::yield_now().await;
     }
     assert!(sent > 8000, "only {sent} sends were accepted");
     let waiting = shapes.tell(sent).timeout(outcome_max(over) - millis(500));
