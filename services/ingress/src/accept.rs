@@ -8,7 +8,7 @@
 //! use qmesh_ingress::accept;
 //! use tokio::{io::AsyncWriteExt as _, net::TcpListener};
 //!
-//! # async fn run(node: qmesh::NodeRef, shutdown: impl Future<Output = ()>) -> std::io::Result<()> {
+//! # async fn run(node: qmesh::NodeRef, shutdown: impl Future<Output = ()> + Send) -> std::io::Result<()> {
 //! let listener = TcpListener::bind("127.0.0.1:7000").await?;
 //! let accepted = accept::tcp(listener);
 //! let connections = accepted.map(|(mut stream, remote)| async move {
