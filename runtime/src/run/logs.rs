@@ -68,7 +68,7 @@ struct BriefFormat<E> {
     /// The formatter for all other lines.
     full: E,
     is_terminal: bool,
-    /// Whether `qmesh up` merges this log with that of its own node, which reports the same peers.
+    /// Whether `qmesh up` merges this log into its own, which already reports the same peers.
     is_merged: bool,
 }
 

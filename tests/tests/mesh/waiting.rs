@@ -125,7 +125,7 @@ async fn a_limit_on_calls_can_be_set_refuses_and_is_reported() {
             let refused = timeout(SECOND / 5, desk.ping().retries(0)).await.unwrap();
             assert_eq!(refused.unwrap_err().reason(), Reason::Overloaded);
         }
-        // A call that was not sent is retried until its deadline, which must come before that of the long polls.
+        // The client retries an unsent call until its deadline, so this call must time out before the long polls.
         assert_eq!(desk.ping().timeout(2 * SECOND).await.unwrap_err().reason(), Reason::Overloaded);
         assert_reported(&mesh, reporter, limits[0].0).await;
         drop(polls);

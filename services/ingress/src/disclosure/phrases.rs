@@ -1,6 +1,6 @@
 //! Recognizes causes in errors that have no mark, by the wording of released versions.
 //!
-//! Older nodes send no mark. Nor has a cause one once it is a plain string: in a handler's own error, in a `Status`,
+//! Older nodes send no mark. A cause also loses its mark as a plain string: in a handler's own error, in a `Status`,
 //! in `MailboxError::Full` or in the error of a replica. Never add a phrase for a new error: mark it instead.
 
 use qmesh::Code;
