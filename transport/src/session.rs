@@ -70,6 +70,8 @@ pub trait Session: fmt::Debug + Send + Sync + 'static {
 pub struct SessionStats {
     /// The smoothed round-trip time; zero if the transport does not measure it.
     pub round_trip: Duration,
+    /// The shortest sample of the round-trip time, if the transport keeps it.
+    pub min_round_trip: Option<Duration>,
     /// Bytes sent on the path, overhead included.
     pub bytes_sent: u64,
     /// Bytes received on the path, overhead included. This never decreases, and counts only bytes from the

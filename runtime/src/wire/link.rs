@@ -240,7 +240,9 @@ impl Link {
 
     /// The round-trip time without queueing delay. Zero within a host, and until it is measured.
     pub(crate) fn distance(&self) -> Duration {
-        let (now, mut least) = (self.session.stats().round_trip, self.least_round_trip.lock());
+        let stats = self.session.stats();
+        let now = stats.min_round_trip.unwrap_or(stats.round_trip);
+        let mut least = self.least_round_trip.lock();
         if !now.is_zero() && least.is_none_or(|least| now < least) {
             let is_within_host = matches!(self.path_name(), "unix" | "stdio");
             *least = Some(if is_within_host { Duration::ZERO } else { now });

@@ -355,6 +355,7 @@ impl Network {
         let Sides { side, peer } = self.pair(id)?;
         Some(SessionStats {
             round_trip: self.round_trip(side.direction_to(peer)),
+            min_round_trip: None,
             bytes_sent: side.sent,
             bytes_received: side.received,
             packets_lost: 0,

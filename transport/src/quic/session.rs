@@ -90,6 +90,7 @@ impl Session for QuicSession {
         let stats = self.shared.quinn().stats();
         SessionStats {
             round_trip: stats.path.rtt,
+            min_round_trip: Some(stats.path.min_rtt),
             bytes_sent: stats.udp_tx.bytes,
             bytes_received: stats.udp_rx.bytes,
             packets_lost: stats.path.lost_packets,

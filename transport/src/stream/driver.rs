@@ -7,6 +7,7 @@ use std::{
     future::poll_fn,
     pin::{Pin, pin},
     task::{Context, Poll, Waker, ready},
+    time::Duration,
 };
 
 use tokio::{
@@ -29,6 +30,10 @@ use crate::{
 /// After a read of this many bytes, the driver yields so that channel readers run before it reads again. The
 /// bytes are then still in the CPU cache, and no buffer grows.
 const LARGE_READ_BYTES: u64 = 32 << 10;
+/// A longer round trip of a new session is measured again at once, because a peer that is starting answers late.
+const SHORT_ROUND_TRIP: Duration = Duration::from_millis(5);
+/// Maximum number of those extra pings.
+const EXTRA_PINGS_MAX: u8 = 8;
 
 pub(super) struct Driver {
     /// The byte stream, with its TLS state.
@@ -45,6 +50,7 @@ pub(super) struct Driver {
     checks_suspended: bool,
     /// The ping that measures the round-trip time, and when it was sent.
     pending_ping: Option<(u64, Instant)>,
+    extra_pings_left: u8,
 }
 
 // === impl Driver ===
@@ -61,6 +67,7 @@ impl Driver {
             timer,
             checks_suspended: false,
             pending_ping: None,
+            extra_pings_left: EXTRA_PINGS_MAX,
         }
     }
 
@@ -179,7 +186,14 @@ impl Driver {
             && self.side.act(|mux| mux.answered()) >= number
         {
             self.pending_ping = None;
-            self.side.set_round_trip(now.saturating_duration_since(sent_at));
+            let round_trip = now.saturating_duration_since(sent_at);
+            self.side.set_round_trip(round_trip);
+            if round_trip <= SHORT_ROUND_TRIP {
+                self.extra_pings_left = 0;
+            } else if self.extra_pings_left > 0 {
+                self.extra_pings_left -= 1;
+                self.send_ping(now);
+            }
         }
     }
 }

@@ -25,6 +25,8 @@ pub(super) struct WeakSide(Weak<Shared>);
 struct Shared {
     state: Mutex<State>,
     round_trip_us: AtomicU64,
+    /// `u64::MAX` until the first sample.
+    min_round_trip_us: AtomicU64,
     /// The number of bytes sent on the stream.
     sent: AtomicU64,
     /// The number of bytes received on the stream.
@@ -54,8 +56,10 @@ impl Side for StreamSide {
     }
 
     fn stats(&self) -> SessionStats {
+        let min_us = self.0.min_round_trip_us.load(Relaxed);
         SessionStats {
             round_trip: Duration::from_micros(self.0.round_trip_us.load(Relaxed)),
+            min_round_trip: (min_us < u64::MAX).then_some(Duration::from_micros(min_us)),
             bytes_sent: self.0.sent.load(Relaxed),
             bytes_received: self.0.received.load(Relaxed),
             packets_lost: 0,
@@ -70,6 +74,7 @@ impl StreamSide {
         Self(Arc::new(Shared {
             state: Mutex::new(State { mux, driver: None, is_blocked: false }),
             round_trip_us: AtomicU64::default(),
+            min_round_trip_us: AtomicU64::new(u64::MAX),
             sent: AtomicU64::default(),
             received: AtomicU64::default(),
         }))
@@ -129,6 +134,7 @@ impl StreamSide {
         // little effect.
         let smoothed = if previous == 0 { measured } else { previous - previous / 8 + measured / 8 };
         self.0.round_trip_us.store(smoothed, Relaxed);
+        self.0.min_round_trip_us.fetch_min(measured, Relaxed);
     }
 
     pub(super) fn set_byte_counts(&self, sent: u64, received: u64) {

@@ -1,4 +1,4 @@
-//! Tests of when a stream is encrypted, and of a panic in its driver.
+//! Tests of when a stream is encrypted, of its round-trip time, and of a panic in its driver.
 
 use std::{
     io,
@@ -103,4 +103,16 @@ async fn a_panic_in_the_driver_closes_both_sides() {
     let closed = timeout(std::time::Duration::from_secs(1), dialed.closed()).await.unwrap();
     assert_eq!(closed, SessionClosed::Panicked("poisoned".to_owned()));
     assert_eq!(accepted.closed().await, SessionClosed::Cut);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pause_during_the_first_ping_does_not_inflate_the_minimum_round_trip() {
+    let pause = std::time::Duration::from_millis(100);
+    let sessions = connect(None, None, &Arc::default()).await;
+    // The dialer's ping is in flight, and the acceptor's driver has not run yet.
+    tokio::time::advance(pause).await;
+    tokio::time::sleep(pause / 10).await;
+    let stats = sessions.map(|session| session.stats());
+    assert!(stats.iter().any(|side| side.round_trip > pause / 2), "no ping was delayed: {stats:?}");
+    assert!(stats.iter().all(|side| side.min_round_trip.unwrap() < pause / 10), "{stats:?}");
 }
