@@ -1,7 +1,7 @@
 //! What a program declares about a durable service: its store, reminders, schedules and migrations.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -15,6 +15,7 @@ use super::{store::Store, terms};
 use crate::{
     call::Reason,
     codec::{BadArguments, Codec},
+    collections::VecMap,
     description::StateDescription,
     service::NamedJob,
     time::duration::millis,
@@ -84,11 +85,11 @@ pub(super) type Index<S> = Box<dyn Fn(&S) -> Vec<String> + Send + Sync>;
 pub(super) struct Definition<S> {
     pub(super) store: Option<Arc<dyn Store>>,
     /// The jobs of reminders and schedules, by name.
-    pub(super) jobs: BTreeMap<String, NamedJob<S>>,
-    pub(super) schedules: BTreeMap<String, Box<dyn Schedule>>,
+    pub(super) jobs: VecMap<String, NamedJob<S>>,
+    pub(super) schedules: VecMap<String, Box<dyn Schedule>>,
     /// The conversions to the current version, by the version that they read.
-    pub(super) migrations: BTreeMap<u32, Migration<S>>,
-    pub(super) indexes: BTreeMap<String, Index<S>>,
+    pub(super) migrations: VecMap<u32, Migration<S>>,
+    pub(super) indexes: VecMap<String, Index<S>>,
     /// Set for a raw service, whose version and shape no Rust type has.
     pub(super) described: Option<StateDescription>,
     /// The first invalid setting.
@@ -115,8 +116,7 @@ impl Mistake {
 
 impl<S: Stored> Definition<S> {
     pub(super) fn version(&self) -> u32 {
-        let after_migrations =
-            || self.migrations.last_key_value().map_or(1, |(from, _)| from.saturating_add(1));
+        let after_migrations = || self.migrations.keys().max().map_or(1, |from| from.saturating_add(1));
         self.described.as_ref().map_or_else(after_migrations, |state| state.version)
     }
 
@@ -140,7 +140,7 @@ impl<S: Stored> Definition<S> {
     /// The terms of a state's values in all indexes.
     pub(super) fn terms(&self, state: &S) -> Result<BTreeSet<String>, Mistake> {
         let mut all = BTreeSet::new();
-        for (name, index) in &self.indexes {
+        for (name, index) in self.indexes.iter() {
             let values = catch_unwind(AssertUnwindSafe(|| index(state)))
                 .map_err(|_panic| Mistake::invalid(format!("the index {name:?} panicked")))?;
             all.extend(values.iter().map(|value| terms::of_value(name, value)));
