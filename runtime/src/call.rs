@@ -10,12 +10,14 @@ mod log_span;
 pub(crate) mod metadata;
 pub(crate) mod meter;
 mod method;
+mod nested_status;
 pub(crate) mod notes;
 pub(crate) mod output_gate;
 pub(crate) mod overrun;
 pub(crate) mod pattern;
 pub(crate) mod raw;
 pub(crate) mod stream;
+pub(crate) mod uncaught;
 pub(crate) mod waiter;
 
 pub(crate) use crate::contract::{CallError, Failure, Outcome, Reason};

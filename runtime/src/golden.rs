@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::{
     call::{
         Failure, Labels, Metadata, Outcome, Reason,
-        inherited::{Allowance, Inherited, Terms},
+        inherited::{Allowance, HandlerReport, Inherited, Terms},
         key::{self, CallKey, Candidate},
         notes::{AnswerMetadata, ResponseMetadata},
         stream::{Receiver, stream},
@@ -22,7 +22,7 @@ use crate::{
     },
     client::outgoing::{
         self,
-        calls::{ChannelCaller, SendMode, TrySend, take_retries_spent},
+        calls::{ChannelCaller, SendMode, TrySend, take_report},
     },
     codec::Codec,
     config::{Config, Limits},
@@ -366,7 +366,9 @@ async fn replies() -> Vec<Vector> {
             .answer(Ok(7_u8), (form(), form()));
     });
     vectors.push(("reply_spent", take_written(&replies).await));
-    replies.send_failure(0, &Failure::not_executed(Reason::Overloaded, "full"), 0);
+    replies.send_answer(0, 1, b"\xa2no", HandlerReport { retries_spent: 0, is_uncaught: true });
+    vectors.push(("reply_uncaught", take_written(&replies).await));
+    replies.send_failure(0, &Failure::not_executed(Reason::Overloaded, "full"), HandlerReport::NONE);
     vectors.push(("reply_failure", take_written(&replies).await));
     let labels = labels_requesting_response_metadata();
     labels.response_metadata().unwrap().write(|notes| *notes = sample_response_metadata());
@@ -592,14 +594,16 @@ fn the_golden_replies_and_failures_are_read() {
         ("reply_value", Ok(RawReply { status: 0, body: Bytes::from_static(b"\x07") })),
         ("reply_service_error", Ok(RawReply { status: 1, body: Bytes::from_static(b"\xa2no") })),
         ("reply_spent", Ok(RawReply { status: 0, body: Bytes::from_static(b"\x07") })),
+        ("reply_uncaught", Ok(RawReply { status: 1, body: Bytes::from_static(b"\xa2no") })),
         ("reply_failure", Err(Failure::not_executed(Reason::Overloaded, "full"))),
     ] {
         let mut reply = payload(name, kind::REPLY);
         let (call, mut status, age) = (reply.get_u8(), reply.get_u8(), reply.get_u8());
         assert_eq!((call, age), (0, 9), "{name}");
         let mut rest = &reply[..];
-        let spent = take_retries_spent(&mut status, &mut rest).unwrap();
-        assert_eq!(spent, u32::from(name == "reply_spent"));
+        let report = take_report(&mut status, &mut rest).unwrap();
+        assert_eq!(report.retries_spent, u32::from(name == "reply_spent"));
+        assert_eq!(report.is_uncaught, name == "reply_uncaught");
         let reply = reply.slice(reply.len() - rest.len()..);
         assert_eq!(RawReply::read(status, reply), Ok(expected), "{name}");
     }

@@ -7,7 +7,7 @@
 use std::{
     env, fs,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Output},
     thread,
 };
 
@@ -40,9 +40,18 @@ fn invalid_contracts_get_helpful_errors() {
     );
 }
 
-/// Compiles a case. Returns a description of the mismatch if its messages are not the expected ones.
-fn check(case: &Path, overwrite: bool) -> Option<String> {
-    let output = Command::new(RUSTC[0])
+#[test]
+fn a_question_mark_on_a_call_compiles_or_names_its_feature() {
+    let output = compile(Path::new("tests/compile_fail/features/status_from_call.rs"));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let has_feature = cfg!(feature = "status-from-call");
+    assert_eq!(output.status.success(), has_feature, "{stderr}");
+    let hints = stderr.matches("add qmesh's feature `status-from-call`").count();
+    assert_eq!(hints, if has_feature { 0 } else { 2 }, "{stderr}");
+}
+
+fn compile(case: &Path) -> Output {
+    Command::new(RUSTC[0])
         .args(&RUSTC[1..])
         // Cargo runs rustc in the workspace root, and rustc prints the paths of qmesh's sources relative to
         // it.
@@ -51,7 +60,12 @@ fn check(case: &Path, overwrite: bool) -> Option<String> {
         .args(["--verbose", "--diagnostic-width=140", "-Adead_code"])
         .arg(Path::new(PACKAGE).join(case))
         .output()
-        .expect("rustc runs");
+        .expect("rustc runs")
+}
+
+/// Compiles a case. Returns a description of the mismatch if its messages are not the expected ones.
+fn check(case: &Path, overwrite: bool) -> Option<String> {
+    let output = compile(case);
     if output.status.success() {
         return Some(format!("{} compiles, and should not", case.display()));
     }

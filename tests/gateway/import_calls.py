@@ -51,6 +51,15 @@ VIOLATION = error_details_pb2.BadRequest(field_violations=[{"field": "text", "de
 OMISSION = error_details_pb2.ErrorInfo(domain="limits.qmesh", reason="DETAILS_OMITTED")
 TOKEN = "0123456789abcdef0123456789abcdef"
 OPEN_GATEWAY = ("--without-proof", "anonymous", "--gateway-allow", "*")
+DECLINED = error_details_pb2.ErrorInfo(domain="lab", reason="DECLINED")
+# The details of statuses with the code INTERNAL.
+INTERNAL: dict[str, list[Any]] = {
+    "deliberate": [DECLINED],
+    "bare": [],
+    "generic": [error_details_pb2.ErrorInfo(), error_details_pb2.RequestInfo(request_id="7")],
+    "with a stack": [DECLINED, error_details_pb2.DebugInfo(detail="at main")],
+    "with a long stack": [DECLINED, error_details_pb2.DebugInfo(detail="x" * 5500)],
+}
 # `CONNECTIONS_MAX` of the import's pool.
 CONNECTIONS_MAX = 16
 
@@ -93,6 +102,11 @@ class Lab:
             stack.Pack(error_details_pb2.DebugInfo(detail="at db.internal"))
             code = grpc.StatusCode.INTERNAL if note.text == "panic" else grpc.StatusCode.UNKNOWN
             status = status_pb2.Status(code=code.value[0], message=f"failed to connect to host=db.internal: {note.text}", details=[stack])
+            context.abort_with_status(rpc_status.to_status(status))
+        if note.text in INTERNAL:
+            status = status_pb2.Status(code=grpc.StatusCode.INTERNAL.value[0], message="the ledger is closed")
+            for detail in INTERNAL[note.text]:
+                status.details.add().Pack(detail)
             context.abort_with_status(rpc_status.to_status(status))
         if note.text == "raise":
             raise OSError("cannot open /srv/secret")
@@ -300,6 +314,9 @@ def exceptions_and_addresses_stay_in_the_log(mesh: Servers) -> None:
             shown = client.post(f"/{SERVICE}/{method}", {"text": text}).read().decode()
             agree(shown, [part for part in (cause, "127.0.0.1") if part in shown], [])
             says("the log", mesh.cause_of(shown), cause)
+        for text in INTERNAL:
+            shown = client.post(f"/{SERVICE}/{method}", {"text": text}).read().decode()
+            agree(f"{text}: {shown}", ["ledger" in shown, "DECLINED" in shown], [text == "deliberate"] * 2)
 
 
 def a_flag_discloses_uncaught_errors(mesh: Servers) -> None:

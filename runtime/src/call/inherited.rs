@@ -82,6 +82,39 @@ struct HandlerState {
     is_observed: bool,
     /// How the handler finished. Stays `Dropped` until a result is recorded.
     ended: HandlerEnd,
+    uncaught: Uncaught,
+}
+
+/// How far an [uncaught error](super::uncaught) has got in a handler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Uncaught {
+    None,
+    /// A nested call has returned one.
+    Received,
+    /// The handler's own error may contain it.
+    Returned,
+}
+
+/// What a reply reports about its handler, beside the result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HandlerReport {
+    /// The number of retries that the handler and its nested calls used.
+    pub(crate) retries_spent: u32,
+    /// Whether the handler's error may contain an [uncaught error](super::uncaught).
+    pub(crate) is_uncaught: bool,
+}
+
+impl HandlerReport {
+    /// The report of a handler that has made no calls.
+    pub(crate) const NONE: Self = Self { retries_spent: 0, is_uncaught: false };
+
+    /// Passes the mark of an uncaught error to the calling handler.
+    #[inline]
+    pub(crate) fn pass_on_mark(self) {
+        if self.is_uncaught {
+            set_uncaught(Uncaught::Received);
+        }
+    }
 }
 
 /// The tracing decision for the calls that a handler makes.
@@ -168,7 +201,17 @@ impl HandlerState {
     #[inline]
     const fn new(deadline: Option<Instant>, Allowance { hops, retries }: Allowance) -> Self {
         let (traced, ended) = (Traced::Undecided, HandlerEnd::Dropped);
-        Self { handler: None, deadline, hops, retries, spent: 0, traced, is_observed: false, ended }
+        Self {
+            handler: None,
+            deadline,
+            hops,
+            retries,
+            spent: 0,
+            traced,
+            is_observed: false,
+            ended,
+            uncaught: Uncaught::None,
+        }
     }
 }
 
@@ -272,10 +315,25 @@ pub(crate) fn reset_budget(allowance: Allowance) {
     }
 }
 
-/// The number of retries that the current handler and its nested calls have used.
+/// The report for the reply of the current handler.
 #[inline]
-pub(crate) fn spent() -> u32 {
-    read(|current| current.spent).unwrap_or(0)
+pub(crate) fn report() -> HandlerReport {
+    let report = read(|current| HandlerReport {
+        retries_spent: current.spent,
+        is_uncaught: current.uncaught == Uncaught::Returned,
+    });
+    report.unwrap_or(HandlerReport::NONE)
+}
+
+/// Whether the current handler has received an uncaught error, and is not yet known to return it.
+#[cold]
+pub(crate) fn has_received_uncaught() -> bool {
+    matches!(CURRENT.get(), Some(HandlerState { uncaught: Uncaught::Received, .. }))
+}
+
+#[cold]
+pub(crate) fn set_uncaught(uncaught: Uncaught) {
+    with_current(|current| current.uncaught = uncaught);
 }
 
 /// The handler that is being polled.

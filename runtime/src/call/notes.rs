@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 
 use crate::{
-    call::{ENTRIES_MAX, Failure, metadata::is_key, meter::Meter},
+    call::{ENTRIES_MAX, Failure, inherited::HandlerReport, metadata::is_key, meter::Meter},
     contract::{Cause, Code},
 };
 
@@ -160,6 +160,15 @@ impl ResponseMetadataBuffer {
     /// Copies the metadata, if any was written.
     pub(crate) fn copy(&self) -> Option<ResponseMetadata> {
         self.written.lock().as_deref().cloned()
+    }
+
+    /// Like [`take`](Self::take), and adds the mark in the handler's report.
+    pub(crate) fn take_for_reply(&self, report: HandlerReport) -> Option<Box<ResponseMetadata>> {
+        let mut written = self.take()?;
+        if report.is_uncaught {
+            written.cause = Some(Cause::Uncaught);
+        }
+        Some(written)
     }
 
     /// Takes the metadata, if any was written.

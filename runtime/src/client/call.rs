@@ -330,7 +330,7 @@ where
                         continue;
                     }
                     if let State::Sent { terms, .. } = &mut this.state {
-                        terms.record_attempt_end(ended.retries_spent, kind);
+                        terms.record_attempt_end(ended.report, kind);
                     }
                     let failure = match ended.result {
                         Ok(raw) => break decode::<R>(this.forms, codec, &raw),

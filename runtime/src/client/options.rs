@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::{
     call::{
         Failure, Labels, Metadata,
-        inherited::{self, Allowance, Terms, Traced},
+        inherited::{self, Allowance, HandlerReport, Terms, Traced},
         key::CallKey,
         metadata::KEY_RETENTION,
     },
@@ -383,7 +383,9 @@ impl CallTerms {
         let hedged = self.ticket().filter(|_| channel.is_idempotent(self.method));
         let check_at = hedged.map_or(deadline, |ticket| ticket.earliest_hedge_at(deadline));
         let call = Outbound { method: self.method, head: &head, arguments, deadline, check_at };
-        channel.start(call, now, caller).inspect_err(|failure| self.record_attempt_end(Some(0), Err(failure)))
+        channel
+            .start(call, now, caller)
+            .inspect_err(|failure| self.record_attempt_end(Some(HandlerReport::NONE), Err(failure)))
     }
 
     /// Records the result of the attempt in flight.
@@ -394,7 +396,7 @@ impl CallTerms {
         code: impl FnOnce(&RawReply) -> Option<Code>,
     ) -> Result<RawReply, Failure> {
         let kind = answer.result.as_ref().map(|reply| self.kind_of(reply, code));
-        self.record_attempt_end(answer.retries_spent, kind);
+        self.record_attempt_end(answer.report, kind);
         answer.result
     }
 
@@ -412,10 +414,13 @@ impl CallTerms {
     #[inline]
     pub(crate) fn record_attempt_end(
         &mut self,
-        retries_spent: Option<u32>,
+        report: Option<HandlerReport>,
         end: Result<AnswerKind, &Failure>,
     ) {
-        self.limits.settle(retries_spent);
+        self.limits.settle(report.map(|report| report.retries_spent));
+        if let Some(report) = report {
+            report.pass_on_mark();
+        }
         self.attempt.end(end);
         if let Some(steering) = self.steering_mut() {
             steering.end_attempt(end);

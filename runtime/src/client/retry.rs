@@ -12,7 +12,7 @@ use qmesh_transport::{Backoff, NodeId};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    call::{Failure, Method, Outcome, Reason},
+    call::{Failure, Method, Outcome, Reason, inherited::HandlerReport},
     client::{
         PeerEndpoint,
         balance::Tier,
@@ -54,7 +54,7 @@ impl CallAttempts {
     /// The failure to return to the caller, if the call is not retried.
     pub(super) fn retry(&mut self, at: Destination<'_>, failure: Failure) -> Result<(), Failure> {
         // Record the failure, in case the attempt failed before it was sent and has not been recorded yet.
-        self.terms.record_attempt_end(Some(0), Err(&failure));
+        self.terms.record_attempt_end(Some(HandlerReport::NONE), Err(&failure));
         let (outcome, reason) = (failure.outcome(), failure.reason());
         if at.node == self.node.id() && outcome == Outcome::NotSent {
             // Do not retry a local call that was not sent: the caller would wait for itself.

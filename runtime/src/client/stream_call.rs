@@ -204,11 +204,11 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
     };
     let envelope = Envelope::local::<C>(call, attempts.terms.method, conditions);
     let answer = withdrawal.answer_unless_revoked(local.run_own(envelope, answer, Instant::now())?);
-    let (answer, retries_spent) = match reply_timeout.wait_for(answer).await {
-        Ok(Settled { result, retries_spent }) => (result, Some(retries_spent)),
+    let (answer, report) = match reply_timeout.wait_for(answer).await {
+        Ok(Settled { result, report }) => (result, Some(report)),
         Err(unanswered) => (Err(unanswered), None),
     };
-    attempts.terms.record_attempt_end(retries_spent, answer.as_ref().map(answer::of_result::<C, _, _>));
+    attempts.terms.record_attempt_end(report, answer.as_ref().map(answer::of_result::<C, _, _>));
     answer.map(|answered| answered.map(|value| R::cut_by(value, &withdrawal)))
 }
 

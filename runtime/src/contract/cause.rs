@@ -34,17 +34,22 @@ thread_local! {
 pub enum Cause {
     /// Nothing internal: every client may read the message.
     Public = 1,
-    /// An uncaught error, a failed nested call, or anything else that may name paths, addresses or secrets.
+    /// A failed nested call, or anything else that may name paths, addresses or secrets.
     Internal = 2,
     /// An internal cause whose summary says that a store has failed.
     Store = 3,
+    /// The uncaught error of a server behind a raw service. This mark also reaches the handlers that make typed calls
+    /// to that service, and applies to the errors in which they pass it on.
+    Uncaught = 4,
 }
 
-/// What an error has displayed.
+/// What an error has displayed or serialized.
 #[derive(Clone, Copy)]
 pub(crate) struct Marks {
     pub(crate) cause: Option<Cause>,
     pub(crate) has_failed_call: bool,
+    /// A `Status` with the code `Unknown` or `Internal`.
+    pub(crate) has_internal_status: bool,
 }
 
 struct Marked<T>(Cause, T);
@@ -82,13 +87,14 @@ impl Cause {
             0 => None,
             1 => Some(Self::Public),
             3 => Some(Self::Store),
+            4 => Some(Self::Uncaught),
             _ => Some(Self::Internal),
         }
     }
 }
 
 impl Marks {
-    pub(crate) const NONE: Self = Self { cause: None, has_failed_call: false };
+    pub(crate) const NONE: Self = Self { cause: None, has_failed_call: false, has_internal_status: false };
 
     /// Adds these marks to the error that is being formatted.
     pub(crate) fn note(self) {
@@ -106,6 +112,7 @@ impl Marks {
         Self {
             cause: self.cause.max(other.cause),
             has_failed_call: self.has_failed_call || other.has_failed_call,
+            has_internal_status: self.has_internal_status || other.has_internal_status,
         }
     }
 }

@@ -435,7 +435,7 @@ impl fmt::Display for Failure {
         // Any other failure is a rejection that a program has worded itself.
         let has_failed_call = !service.is_empty() || *outcome == Outcome::Unknown;
         let cause = self.marked_cause().filter(|cause| cause.is_internal());
-        Marks { cause, has_failed_call }.note();
+        Marks { cause, has_failed_call, ..Marks::NONE }.note();
         match (caller, outcome) {
             _ if service.is_empty() => write!(f, "{outcome}: {detail}"),
             (None, _) => write!(f, "{target}: {outcome}: {detail}"),

@@ -5,10 +5,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[cfg(feature = "protobuf")]
 use crate::contract::protobuf::{self, RpcStatus};
 use crate::contract::{
-    cause::Cause,
+    cause::Marks,
     code::Code,
     error_code::ErrorCode,
-    failure::{CallError, Failure, Reason},
+    failure::{Failure, Reason},
 };
 
 /// A gRPC-style error with a code and a message. Methods generated from `.proto` files return it, and any
@@ -39,32 +39,14 @@ impl Status {
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
-
-    /// Lets a handler pass on the error of a call: `stock.take(1).await.map_err(Status::from_call)?`. With the
-    /// feature `status-from-call`, `?` alone does this.
-    ///
-    /// The other service's status is kept, also if it ends a stream. But `Unavailable` and a failed call become
-    /// `Internal`, because the handler has run. External clients get only a summary of a failed call. So they
-    /// do of `Unknown` and `Internal`, which may be the uncaught error of an imported server.
-    pub fn from_call(error: impl Into<CallError<Self>>) -> Self {
-        let status = match error.into() {
-            CallError::Service(status @ Self { code: Code::Unknown | Code::Internal, .. }) => {
-                Self::new(status.code, Failure::from(status).to_string())
-            }
-            CallError::Service(status) => status,
-            CallError::Failed(failure) => match (failure.code(), failure.marked_cause()) {
-                (Some(code), None | Some(Cause::Public)) => Self::new(code, failure.detail()),
-                _ => Self::new(Code::Internal, failure.to_string()),
-            },
-        };
-        if status.code == Code::Unavailable { Self { code: Code::Internal, ..status } } else { status }
-    }
 }
 
 // === impl Status ===
 
 impl Serialize for Status {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Marks { has_internal_status: matches!(self.code, Code::Unknown | Code::Internal), ..Marks::NONE }
+            .note();
         #[cfg(feature = "protobuf")]
         if protobuf::is_protobuf::<S::Error>() {
             let status = RpcStatus { code: self.code.number(), message: self.message.clone() };
@@ -95,19 +77,5 @@ impl From<Status> for Failure {
     /// Converts a status to the failure that ends a stream. The handler ran, so the outcome is *unknown*.
     fn from(status: Status) -> Self {
         Self::unknown(Reason::Cancelled, status.message).with_code(Some(status.code))
-    }
-}
-
-#[cfg(feature = "status-from-call")]
-impl From<Failure> for Status {
-    fn from(failure: Failure) -> Self {
-        Self::from_call(failure)
-    }
-}
-
-#[cfg(feature = "status-from-call")]
-impl From<CallError<Self>> for Status {
-    fn from(error: CallError<Self>) -> Self {
-        Self::from_call(error)
     }
 }

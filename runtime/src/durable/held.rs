@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use crate::{
-    call::{Failure, Reason, output_gate::OutputGate},
+    call::{Failure, Reason, inherited, output_gate::OutputGate},
     service::{RawReply, Responder, Settled, SettledStream},
     telemetry::{CommitSpan, Telemetry},
     wire::items::{ItemFrames, Outgoing},
@@ -89,7 +89,10 @@ impl Interceptor {
     /// Answers a unary call with an earlier reply.
     pub(super) fn replay(mut self, result: Result<RawReply, Failure>) -> Option<HeldReply> {
         let Answer::Unary(caller, _) = self.take()? else { return None };
-        Some(HeldReply { answer: Answer::Unary(caller, Settled::without_retries(result)), span: None })
+        Some(HeldReply {
+            answer: Answer::Unary(caller, Settled { result, report: inherited::report() }),
+            span: None,
+        })
     }
 
     fn take(&mut self) -> Option<Answer> {

@@ -11,8 +11,13 @@ use super::{
     stored_reply::Reply,
 };
 use crate::{
-    call::{Failure, Metadata, Reason, metadata::KEY_RETENTION},
+    call::{
+        Failure, Metadata, Reason,
+        inherited::{self, Uncaught},
+        metadata::KEY_RETENTION,
+    },
     codec::Codec,
+    contract::Cause,
     service::{CallScope, Context, OnQueued, RawReply},
     time::duration::millis,
     wire::frame::status,
@@ -127,6 +132,9 @@ impl Once {
                           encoding; use a new key for each operation";
             return Err(Failure::key_reused(detail));
         }
+        if metadata.cause == Some(Cause::Uncaught) {
+            inherited::set_uncaught(Uncaught::Returned);
+        }
         if let Some(buffer) = cx.head().labels.response_metadata() {
             buffer.write(|written| *written = metadata);
         }
@@ -142,7 +150,11 @@ impl Once {
     ) -> Vec<StoredReply> {
         let store = |id: String, result, retention| {
             let metadata = cx.head().labels.response_metadata().and_then(|buffer| buffer.copy());
-            let reply = Reply { digest: self.digest, result, metadata: metadata.unwrap_or_default() };
+            let mut metadata = metadata.unwrap_or_default();
+            if inherited::report().is_uncaught {
+                metadata.cause = Some(Cause::Uncaught);
+            }
+            let reply = Reply { digest: self.digest, result, metadata };
             StoredReply { bytes: reply.encode(cx.key(), &id), id, expires: now + millis(retention) }
         };
         let whole = || result.as_deref().cloned().unwrap_or_else(|| Ok(acknowledgement(None)));

@@ -112,7 +112,9 @@ mod tests {
 
     #[test]
     fn each_cause_keeps_its_bytes() {
-        for (cause, number) in [(Cause::Public, 1), (Cause::Internal, 2), (Cause::Store, 3)] {
+        for (cause, number) in
+            [(Cause::Public, 1), (Cause::Internal, 2), (Cause::Store, 3), (Cause::Uncaught, 4)]
+        {
             let failure = Failure::unknown(Reason::Refused, "").with_cause(Some(cause));
             assert_eq!(encode(&failure), [0x08, 3, 0x10, 16, 0x38, number]);
             assert_eq!(from_wire(to_wire(&failure)).marked_cause(), Some(cause));

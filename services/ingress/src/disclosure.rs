@@ -113,6 +113,14 @@ impl Disclosure {
             *value = serde_json::json!(self.failure(failure.with_cause(cause)));
             return;
         }
+        if let Some((_, cause @ Some(Cause::Uncaught))) = withheld
+            && value.as_object().is_some_and(|fields| fields.len() == 2 && fields.contains_key("code"))
+            && let Some(Value::String(message)) = value.get_mut("message")
+        {
+            // An error may hold a status without displaying it.
+            *message = self.marked_message(cause, code, message);
+            return;
+        }
         match value {
             Value::String(part) => {
                 // A single word is the name of a variant, unless it is the cause itself. The message may be truncated.
@@ -259,7 +267,7 @@ mod tests {
     #[test]
     fn a_mark_decides_for_any_wording_and_code() {
         let disclosure = Disclosure::new();
-        for cause in [Cause::Public, Cause::Internal, Cause::Store] {
+        for cause in [Cause::Public, Cause::Internal, Cause::Store, Cause::Uncaught] {
             for text in ["secret", CAUSE, "a layer failed: secret"] {
                 let check =
                     |shown: &str| assert_eq!(shown.contains("secret"), !cause.is_internal(), "{shown}");

@@ -48,14 +48,14 @@ async fn calls_of_a_handler_share_its_inherited_budget() {
             (one.grant(), other.grant()),
             (Allowance { hops: 2, retries: 4 }, Allowance { hops: 2, retries: 2 })
         );
-        assert_eq!(spent(), 6);
+        assert_eq!(report().retries_spent, 6);
         (one, other)
     });
-    assert_eq!(spent(), 0, "no handler is being polled");
+    assert_eq!(report().retries_spent, 0, "no handler is being polled");
     handler.enter(|| {
         calls.0.settle(Some(0));
         assert!(calls.1.withdraw());
-        assert_eq!(spent(), 3, "two retries are still granted, and one was used");
+        assert_eq!(report().retries_spent, 3, "two retries are still granted, and one was used");
         let mut limited_call = begin(None, Some(1)).unwrap();
         assert!(limited_call.withdraw());
         assert!(

@@ -26,7 +26,7 @@ use qmesh_transport::{ChannelWriter, is_scheduled};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    call::{Failure, Reason},
+    call::{Failure, Reason, inherited::HandlerReport},
     client::{
         outgoing::{
             one_way_credit::OneWayCredit,
@@ -532,9 +532,9 @@ impl ChannelCaller {
         let id = frame::take_varint(&mut bytes, kind::REPLY)?;
         let mut status = frame::take_u8(&mut bytes, kind::REPLY)?;
         self.load.set_queue_age(frame::take_u8(&mut bytes, kind::REPLY)?);
-        let retries_spent = Some(take_retries_spent(&mut status, &mut bytes)?);
+        let report = Some(take_report(&mut status, &mut bytes)?);
         let result = RawReply::read(status, chunk.bytes.slice(end - bytes.len()..end))?;
-        pending.answer(id, AttemptResult { result, retries_spent }, |call| {
+        pending.answer(id, AttemptResult { result, report }, |call| {
             // Record only successful replies, so that fast errors do not attract batches of calls.
             if status::is_value(status) {
                 times.add(call.method, call.sent_at);
@@ -590,14 +590,17 @@ fn channel_has_ended() -> Failure {
     Failure::not_sent(Reason::ConnectionLost, "the channel has ended")
 }
 
-/// Clears the `SPENT` flag in a reply's status, and returns the number of retries that the reply reports.
-pub(crate) fn take_retries_spent(status_byte: &mut u8, payload: &mut &[u8]) -> Result<u32, FrameError> {
+/// Clears the `SPENT` flag in a reply's status, and returns the reply's report.
+#[inline]
+pub(crate) fn take_report(status_byte: &mut u8, payload: &mut &[u8]) -> Result<HandlerReport, FrameError> {
     if *status_byte & status::SPENT == 0 {
-        return Ok(0);
+        return Ok(HandlerReport::NONE);
     }
+    let start = *payload;
     let spent = frame::take_varint(payload, kind::REPLY)?;
     *status_byte &= !status::SPENT;
-    Ok(u32::try_from(spent).unwrap_or(u32::MAX))
+    let is_padded = matches!(start[..start.len() - payload.len()], [_, .., 0]);
+    Ok(HandlerReport { retries_spent: u32::try_from(spent).unwrap_or(u32::MAX), is_uncaught: is_padded })
 }
 
 // === impl ChannelCaller ===

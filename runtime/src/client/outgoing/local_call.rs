@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    call::{Failure, Reason},
+    call::{Failure, Reason, inherited::HandlerReport},
     client::{
         Choice, Client, EncodedArguments,
         options::CallTerms,
@@ -86,7 +86,7 @@ where
         let admitted = self.local.inbox.admit(attempts.deadline(), now).await;
         let has_others = attempts.route.table(&node).pick_remote().is_some();
         let mut copy = if let Err(failure) = admitted {
-            attempts.terms.record_attempt_end(Some(0), Err(&failure));
+            attempts.terms.record_attempt_end(Some(HandlerReport::NONE), Err(&failure));
             if !has_others {
                 return Err(failure);
             }
@@ -134,10 +134,7 @@ where
         let queued = self.queue(node, &mut terms, now)?;
         Ok(async move {
             let ended = result(&local, timeout_at(terms.deadline(), queued).await);
-            terms.record_attempt_end(
-                ended.retries_spent,
-                ended.result.as_ref().map(answer::of_result::<C, _, _>),
-            );
+            terms.record_attempt_end(ended.report, ended.result.as_ref().map(answer::of_result::<C, _, _>));
             ended.result
         })
     }
@@ -155,7 +152,7 @@ where
         // `run_own` queues a call that this node makes to its own service.
         let queued = self.local.run_own(Envelope::local::<C>(call, terms.method, conditions), answer, now);
         if let Err(failure) = &queued {
-            terms.record_attempt_end(Some(0), Err(failure));
+            terms.record_attempt_end(Some(HandlerReport::NONE), Err(failure));
         }
         queued
     }
@@ -165,8 +162,8 @@ where
 #[inline]
 fn result<T>(local: &Endpoint, ended: Result<Settled<T>, Elapsed>) -> AttemptResult<T> {
     match ended {
-        Ok(Settled { result, retries_spent }) => AttemptResult { result, retries_spent: Some(retries_spent) },
-        Err(_elapsed) => AttemptResult { result: Err(local.unanswered()), retries_spent: None },
+        Ok(Settled { result, report }) => AttemptResult { result, report: Some(report) },
+        Err(_elapsed) => AttemptResult { result: Err(local.unanswered()), report: None },
     }
 }
 

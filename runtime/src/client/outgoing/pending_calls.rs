@@ -13,7 +13,7 @@ use slab::Slab;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Failure, Reason, notes::ResponseMetadataBuffer},
+    call::{Failure, Reason, inherited::HandlerReport, notes::ResponseMetadataBuffer},
     service::RawReply,
     wire::frame::{FrameError, kind},
 };
@@ -22,8 +22,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct AttemptResult<T = RawReply> {
     pub(crate) result: Result<T, Failure>,
-    /// Retries spent by the service and its nested calls. `None` if no reply reported them.
-    pub(crate) retries_spent: Option<u32>,
+    /// `None` if there was no reply.
+    pub(crate) report: Option<HandlerReport>,
 }
 
 #[derive(Debug, Default)]
@@ -236,7 +236,7 @@ impl<T> AttemptResult<T> {
         summary: impl FnOnce(&T) -> S,
     ) -> AttemptResult<S> {
         let result = self.result.map(|answer| summary(stored.insert(answer)));
-        AttemptResult { result, retries_spent: self.retries_spent }
+        AttemptResult { result, report: self.report }
     }
 }
 
@@ -248,6 +248,6 @@ impl AttemptResult {
 
     /// The result of an attempt without a reply.
     pub(crate) const fn none(failure: Failure) -> Self {
-        Self { result: Err(failure), retries_spent: None }
+        Self { result: Err(failure), report: None }
     }
 }

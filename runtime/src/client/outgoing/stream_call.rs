@@ -8,7 +8,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     call::{Failure, notes::ResponseMetadataBuffer},
-    client::outgoing::calls::{AttemptResult, take_retries_spent},
+    client::outgoing::calls::{AttemptResult, take_report},
     service::RawReply,
     time::duration::millis,
     wire::{
@@ -86,12 +86,12 @@ impl StreamCaller {
                 }
             };
             match first {
-                Ok(FirstReply { attempt: AttemptResult { result: Ok(mut reply), retries_spent }, rest }) => {
+                Ok(FirstReply { attempt: AttemptResult { result: Ok(mut reply), report }, rest }) => {
                     if response.is_some_and(|response| !response.admit_reply(reply.body.len())) {
                         reply.body = Bytes::new();
                     }
                     let is_value = status::is_value(reply.status);
-                    let is_wanted = answer.send(AttemptResult { result: Ok(reply), retries_spent }).is_ok();
+                    let is_wanted = answer.send(AttemptResult { result: Ok(reply), report }).is_ok();
                     if let Some(items) = incoming.filter(|_| is_value && is_wanted)
                         // `receive` has already passed the failure to the stream's receiver, so only stop the
                         // channel.
@@ -144,8 +144,8 @@ pub(crate) fn read_reply(mut chunk: Chunk) -> Result<FirstReply, Failure> {
         .and_then(|_call| frame::take_u8(&mut bytes, kind::REPLY))
         .and_then(|status| frame::take_u8(&mut bytes, kind::REPLY).map(|_age| status));
     let mut status = head.map_err(|_bad| broken())?;
-    let spent = take_retries_spent(&mut status, &mut bytes).map_err(|_bad| broken())?;
+    let report = take_report(&mut status, &mut bytes).map_err(|_bad| broken())?;
     let body = chunk.bytes.slice(end - bytes.len()..end);
     let result = RawReply::read(status, body).map_err(|_bad| broken())?;
-    Ok(FirstReply { attempt: AttemptResult { result, retries_spent: Some(spent) }, rest: chunk })
+    Ok(FirstReply { attempt: AttemptResult { result, report: Some(report) }, rest: chunk })
 }

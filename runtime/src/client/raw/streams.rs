@@ -161,7 +161,7 @@ async fn run_local(
     };
     // Returns whether the call continues, in which case its upload must be completed.
     let receiving = async {
-        let Settled { result, retries_spent } = tokio::select! {
+        let Settled { result, report } = tokio::select! {
             biased;
             settled = settled => settled,
             // The caller has dropped the call.
@@ -172,8 +172,7 @@ async fn run_local(
             Err(failure) => (Err(failure), None),
         };
         let has_reply = result.is_ok();
-        let is_wanted =
-            reply_sender.send(AttemptResult { result, retries_spent: Some(retries_spent) }).is_ok();
+        let is_wanted = reply_sender.send(AttemptResult { result, report: Some(report) }).is_ok();
         if let (Some(from), Some(incoming), true) = (items, incoming, is_wanted) {
             pipe::pass(from, incoming, withdrawal.revoked()).await;
         }

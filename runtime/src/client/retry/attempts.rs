@@ -16,7 +16,7 @@ use qmesh_transport::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    call::{Failure, Reason, stream::Receiver},
+    call::{Failure, Reason, inherited::HandlerReport, stream::Receiver},
     client::{
         Choice, EncodedArguments, PeerEndpoint, Route, StreamEnd,
         balance::AnswerKind,
@@ -323,12 +323,12 @@ impl CallAttempts {
         Ok(async move {
             // `guest` is the control client on whose behalf this node calls, if any.
             let call = local.call_single(spec.guest.as_ref(), method, spec.codec, &encoded, conditions);
-            let (result, retries_spent) = match timeout_at(deadline, call).await {
-                Ok(Ok(Settled { result, retries_spent })) => (result, Some(retries_spent)),
-                Ok(Err(failure)) => (Err(failure), Some(0)),
+            let (result, report) = match timeout_at(deadline, call).await {
+                Ok(Ok(Settled { result, report })) => (result, Some(report)),
+                Ok(Err(failure)) => (Err(failure), Some(HandlerReport::NONE)),
                 Err(_) => (Err(Failure::unanswered_in_time()), None),
             };
-            AttemptResult { result, retries_spent }
+            AttemptResult { result, report }
         })
     }
 

@@ -47,7 +47,7 @@ impl CallAttempts {
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
         let may_repeat = at.is_idempotent && self.is_idempotent_for_caller() && !self.was_repeated;
-        let AttemptResult { result, retries_spent } = tokio::select! {
+        let AttemptResult { result, report } = tokio::select! {
             biased;
             ended = &mut attempt => ended,
             has_stalled = self.wait_to_hedge(at.node), if may_repeat => {
@@ -57,7 +57,7 @@ impl CallAttempts {
         if token.get().is_some() && matches!(result, Ok(AnswerKind::Value)) {
             self.stream_end = Some(StreamEnd::expect(&self.node, &self.route, &mut self.terms, at.name));
         }
-        self.terms.record_attempt_end(retries_spent, result.as_ref().copied());
+        self.terms.record_attempt_end(report, result.as_ref().copied());
         let kind = match result {
             Ok(kind) => kind,
             Err(failure) => return self.retry(at, failure).map(|()| ReplySource::Retry),
@@ -137,7 +137,12 @@ impl CallAttempts {
         let result = loop {
             tokio::select! {
                 biased;
-                ended = &mut first => break ended.result,
+                ended = &mut first => {
+                    if let Some(report) = ended.report {
+                        report.pass_on_mark();
+                    }
+                    break ended.result;
+                }
                 other = &mut second, if second_failure.is_none() => match other {
                     Ok(reply) => {
                         // An attempt that was merely slow is abandoned, and does not count as a failure.

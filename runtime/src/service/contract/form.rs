@@ -4,11 +4,13 @@
 //! A contract checks once per type that serde supports the type. The compiler therefore reports an
 //! unsupported type only once, where the contract names the type, and not again in the generated code.
 
+use std::any::TypeId;
+
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    call::{Reason, stream::Receiver},
+    call::{Reason, stream::Receiver, uncaught},
     codec::{BadArguments, Codec, EncodeError, Role},
     wire::items::{self, Incoming, Outgoing, verbatim},
 };
@@ -84,6 +86,12 @@ impl<T: 'static> Form<T> {
     /// As [`write`](Self::write).
     pub(crate) fn bytes(self, codec: Codec, value: &T) -> Result<Vec<u8>, EncodeError> {
         (self.0.bytes)(codec, value)
+    }
+
+    /// Applies [`uncaught::check_value`] to the error of the current handler.
+    #[cold]
+    pub(crate) fn check_for_uncaught(self, error: &T) {
+        uncaught::check_value(const { TypeId::of::<T>() }, &|| self.bytes(Codec::Exact, error).is_ok());
     }
 
     /// Decodes a value.

@@ -13,7 +13,10 @@ use qmesh_transport::ChannelWriter;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Caller, Failure, inherited::Allowance},
+    call::{
+        Caller, Failure,
+        inherited::{Allowance, HandlerReport},
+    },
     codec::{BadArguments, Codec},
     config::{Limits, deadline_after},
     service::{
@@ -388,7 +391,7 @@ impl CallReceiver {
     fn refuse_call(&mut self, call: u32, method: usize, trace: &Trace, failure: &Failure) {
         self.refused += 1;
         self.scope.observe_refusal(method, Instant::now(), trace, failure);
-        self.replies.send_failure(call, failure, 0);
+        self.replies.send_failure(call, failure, HandlerReport::NONE);
     }
 
     #[inline]

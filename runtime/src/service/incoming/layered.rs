@@ -3,14 +3,14 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU32, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    call::{CancelOnDrop, Failure, Metadata, Reason},
+    call::{CancelOnDrop, Failure, Metadata, Reason, inherited::HandlerReport},
     layer::{CallFacts, ForwardState, LayeredAnswer, Layers, Responding, Response},
     service::{Batch, CallScope, Envelope, Settled, inbox::Inbox},
 };
@@ -20,6 +20,13 @@ struct AdmittedCall {
     inbox: Arc<Inbox>,
     /// Empty once the call is queued.
     call: Batch,
+}
+
+/// The handler's report, which bypasses the layers.
+#[derive(Default)]
+struct SharedReport {
+    retries_spent: AtomicU32,
+    is_uncaught: AtomicBool,
 }
 
 /// A call on its way through the layers.
@@ -50,14 +57,14 @@ pub(crate) fn call<T: LayeredAnswer>(
     pending_response: impl Future<Output = Settled<T>> + Send + 'static,
 ) -> LayeredCall<T> {
     let pending_response = Box::pin(async {
-        let Settled { result, retries_spent } = pending_response.await;
-        Settled { result: result.map(Response::of), retries_spent }
+        let Settled { result, report } = pending_response.await;
+        Settled { result: result.map(Response::of), report }
     });
     let LayeredCall { forward_state, settled } =
         call_untyped(layers, inbox, scope, envelope, pending_response);
     let settled = Box::pin(async {
-        let Settled { result, retries_spent } = settled.await;
-        Settled { result: result.and_then(Response::into_answer), retries_spent }
+        let Settled { result, report } = settled.await;
+        Settled { result: result.and_then(Response::into_answer), report }
     });
     LayeredCall { forward_state, settled }
 }
@@ -85,23 +92,26 @@ fn call_untyped(
     let (cancel, retries_granted) = (conditions.cancel.clone(), conditions.head.allowance.retries);
     let call = AdmittedCall { inbox, call: Batch::of_one(scope, envelope, Instant::now()) };
     let settled = async move {
-        let retries_spent = Arc::new(AtomicU32::new(0));
-        let reported = Arc::clone(&retries_spent);
+        let shared = Arc::new(SharedReport::default());
+        let reported = Arc::clone(&shared);
         let forward = move |metadata| -> Responding {
             call.queue(metadata);
             let cancel = CancelOnDrop(cancel);
             // Until the service responds, assume that the call has used all its granted retries. A layer may
             // respond without waiting for the service.
-            reported.store(retries_granted, Relaxed);
+            reported.retries_spent.store(retries_granted, Relaxed);
             Box::pin(async move {
-                let Settled { result, retries_spent } = pending_response.await;
+                let Settled { result, report } = pending_response.await;
                 cancel.done();
-                reported.store(retries_spent, Relaxed);
+                reported.retries_spent.store(report.retries_spent, Relaxed);
+                reported.is_uncaught.store(report.is_uncaught, Relaxed);
                 result
             })
         };
         let result = layers.call(facts, Box::new(forward)).await;
-        Settled { result, retries_spent: retries_spent.load(Relaxed) }
+        let retries_spent = shared.retries_spent.load(Relaxed);
+        let is_uncaught = shared.is_uncaught.load(Relaxed);
+        Settled { result, report: HandlerReport { retries_spent, is_uncaught } }
     };
     LayeredCall { forward_state, settled: Box::pin(settled) }
 }

@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    call::Failure,
+    call::{Failure, inherited::HandlerReport},
     codec::{BadArguments, Codec},
     service::{
         Batch, CallScope, Conditions, Endpoint, Envelope, RawReply, Replies, Responder, Settled,
@@ -103,7 +103,7 @@ impl LayeredCalls {
 
     fn refuse(&self, envelope: Envelope, response: Option<PendingResponse>, failure: &Failure) {
         if let Some(PendingResponse { call, .. }) = response {
-            self.replies.send_failure(call, failure, 0);
+            self.replies.send_failure(call, failure, HandlerReport::NONE);
         }
         Batch::of_one(Arc::clone(&self.scope), envelope, Instant::now()).refuse(failure);
     }

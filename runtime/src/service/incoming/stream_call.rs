@@ -250,11 +250,11 @@ fn encode_reply(answer: &SettledStream) -> Bytes {
         frame::put_varint(buffer, 0);
         match &answer.result {
             Ok(RawStreamReply { status, body, .. }) => {
-                put_reply_head(buffer, *status, 0, answer.retries_spent);
+                put_reply_head(buffer, *status, 0, answer.report);
                 buffer.put_slice(body);
             }
             Err(failure) => {
-                put_reply_head(buffer, status::FAILURE, 0, answer.retries_spent);
+                put_reply_head(buffer, status::FAILURE, 0, answer.report);
                 failure_code::to_wire(failure).encode_raw(buffer);
             }
         }

@@ -5,12 +5,13 @@ use bytes::Bytes;
 use crate::{
     call::{
         Failure, Method, Outcome, Reason,
+        inherited::{self, Uncaught},
         notes::{AnswerMetadata, Section},
         raw::{OwnError, RawAnswer, RawBody, RawError},
         stream::Receiver,
     },
     codec::{BadArguments, Codec},
-    contract::cause::Marks,
+    contract::{Cause, cause::Marks},
     service::{
         Context, Fallible, FallibleStreaming, Form, Ports, Reply, Responder, StreamForm, StreamReply,
         contract::erased::Encoded, explained,
@@ -125,6 +126,9 @@ impl AnyReply {
             }
             Err(RawError::Service(mut error)) => {
                 let cause = error.take_cause();
+                if cause == Some(Cause::Uncaught) {
+                    inherited::set_uncaught(Uncaught::Returned);
+                }
                 let OwnError { value, text, code, metadata } = error;
                 add_metadata(cx, metadata);
                 // Attach the error's message and code to the response metadata.

@@ -12,7 +12,7 @@ use qmesh_transport::{ChannelWriter, WriteError};
 use tokio::sync::Notify;
 
 use crate::{
-    call::{Cancel, Failure},
+    call::{Cancel, Failure, inherited::HandlerReport},
     config::Limits,
     service::{
         OneWays,
@@ -163,17 +163,17 @@ impl Replies {
 
     /// Sends a response. Sends a failure instead if the response exceeds the size limit, or if the peer
     /// already has too many unread responses.
-    pub(crate) fn send_answer(&self, call: u32, status: u8, body: &[u8], retries_spent: u32) {
+    pub(crate) fn send_answer(&self, call: u32, status: u8, body: &[u8], report: HandlerReport) {
         if body.len() > self.body_bytes_max {
-            return self.send_failure(call, &too_large(body.len(), self.body_bytes_max), retries_spent);
+            return self.send_failure(call, &too_large(body.len(), self.body_bytes_max), report);
         }
         if !self.unread.fits(body.len()) {
-            return self.send_failure(call, &self.unread.answer_dropped(body.len()), retries_spent);
+            return self.send_failure(call, &self.unread.answer_dropped(body.len()), report);
         }
-        self.send(call, status, body, retries_spent);
+        self.send(call, status, body, report);
     }
 
-    fn send(&self, call: u32, status: u8, body: &[u8], retries_spent: u32) {
+    fn send(&self, call: u32, status: u8, body: &[u8], report: HandlerReport) {
         let queue_age = queue_age_byte(self.queue_age.load(Relaxed));
         let pushed = self.outbox.with(|queued, outstanding| {
             // Free the call id first, because the caller may reuse it as soon as it reads the reply.
@@ -183,7 +183,7 @@ impl Replies {
             }
             self.push_locked(queued, outstanding, kind::REPLY, |buffer| {
                 frame::put_varint(buffer, call.into());
-                put_reply_head(buffer, status, queue_age, retries_spent);
+                put_reply_head(buffer, status, queue_age, report);
                 buffer.put_slice(body);
             })
         });
@@ -192,9 +192,9 @@ impl Replies {
         }
     }
 
-    pub(crate) fn send_failure(&self, call: u32, failure: &Failure, retries_spent: u32) {
+    pub(crate) fn send_failure(&self, call: u32, failure: &Failure, report: HandlerReport) {
         let body = failure_code::encode(failure);
-        self.send(call, status::FAILURE, &body, retries_spent);
+        self.send(call, status::FAILURE, &body, report);
     }
 
     /// Notifies the caller of the one-way methods that it may not use now.
@@ -244,7 +244,7 @@ mod tests {
         let mut ending = pin!(replies.end_when_answered());
         for call in [1, 0] {
             assert_eq!(ending.as_mut().now_or_never(), None, "call {call} is still in flight");
-            replies.send_answer(call, status::VALUE, b"answer", 0);
+            replies.send_answer(call, status::VALUE, b"answer", HandlerReport::NONE);
         }
         assert_eq!(ending.now_or_never(), Some(()));
         assert!(replies.outbox.take().await.is_some());

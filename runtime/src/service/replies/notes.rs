@@ -5,7 +5,11 @@
 use std::{fmt::Display, ops::Deref, sync::Arc};
 
 use crate::{
-    call::notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
+    call::{
+        inherited,
+        notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
+        uncaught,
+    },
     contract::{
         Code, ErrorCode,
         cause::{self, Marks},
@@ -88,8 +92,7 @@ impl Context {
     }
 }
 
-/// Returns the handler's result. If it is an error and the caller requested response metadata, `explain`
-/// provides the message and code.
+/// Returns the handler's result. If it is an error whose message or code is needed, `explain` provides them.
 ///
 /// # Errors
 /// The handler's own error.
@@ -100,15 +103,17 @@ pub fn explained<T, E>(
     explain: impl FnOnce(&E) -> (Option<String>, Option<Code>),
 ) -> Result<T, E> {
     if let Err(error) = &answer
-        && let Some(response_metadata) = cx.head().labels.response_metadata()
+        && (cx.head().labels.response_metadata().is_some() || inherited::has_received_uncaught())
     {
         let ((text, code), marks) = cause::collect(|| explain(error));
-        record_error(response_metadata, text, code, marks);
+        record_error(cx, text, code, marks);
     }
     answer
 }
 
-fn record_error(buffer: &ResponseMetadataBuffer, text: Option<String>, code: Option<Code>, marks: Marks) {
+fn record_error(cx: &Context, text: Option<String>, code: Option<Code>, marks: Marks) {
+    uncaught::check_code(code, marks.cause(code));
+    let Some(buffer) = cx.head().labels.response_metadata() else { return };
     buffer.write(|notes| {
         notes.explain(text, code);
         notes.cause = marks.cause(code);

@@ -11,7 +11,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::{
-    call::{Failure, Labels, Reason, inherited, notes::ResponseMetadataBuffer, overrun},
+    call::{
+        Failure, Labels, Reason,
+        inherited::{self, HandlerReport},
+        notes::ResponseMetadataBuffer,
+        overrun,
+    },
     codec::{Codec, EncodeError},
     layer::LayeredAnswer,
     service::{Form, Replies},
@@ -32,8 +37,7 @@ pub enum Never {}
 pub(crate) struct Settled<T> {
     /// The response, or the failure.
     pub(crate) result: Result<T, Failure>,
-    /// The number of retries that the handler and its nested calls used.
-    pub(crate) retries_spent: u32,
+    pub(crate) report: HandlerReport,
 }
 
 /// The result that a caller in this process receives.
@@ -84,7 +88,7 @@ pub(crate) struct RawReply {
 impl<T> Settled<T> {
     /// The result of a call that used no retries.
     pub(crate) const fn without_retries(result: Result<T, Failure>) -> Self {
-        Self { result, retries_spent: 0 }
+        Self { result, report: HandlerReport::NONE }
     }
 }
 
@@ -148,17 +152,20 @@ impl<T: 'static, E: 'static> Reply<T, E> {
     pub fn answer(mut self, answer: Result<T, E>, (value, error): (Form<T>, Form<E>)) {
         // Record the result in the state of the current handler, for telemetry.
         inherited::answered(answer.is_ok());
+        if let Err(own) = &answer {
+            error.check_for_uncaught(own);
+        }
         let Some(ReplyTarget::Wire(_, codec)) = self.target else {
             if let Some(ReplyTarget::Local(caller)) = self.target.take() {
                 // Ignore a send error, since the caller may be gone.
-                drop(caller.send(Settled { result: Ok(answer), retries_spent: inherited::spent() }));
+                drop(caller.send(Settled { result: Ok(answer), report: inherited::report() }));
             }
             return;
         };
         // Take the target only after encoding, so that `Drop` still reports a failure if `Serialize` panics.
         let mut send = |status, body: &[u8]| {
             if let Some(ReplyTarget::Wire(responder, _)) = self.target.take() {
-                responder.send(status, body, inherited::spent());
+                responder.send(status, body, inherited::report());
             }
         };
         let sent = match &answer {
@@ -167,7 +174,7 @@ impl<T: 'static, E: 'static> Reply<T, E> {
         };
         if let Err(error) = sent {
             inherited::failed(Reason::BadReply);
-            self.fail(not_encodable(&error), inherited::spent());
+            self.fail(not_encodable(&error), inherited::report());
         }
     }
 }
@@ -175,7 +182,7 @@ impl<T: 'static, E: 'static> Reply<T, E> {
 impl<T, E> Reply<T, E> {
     /// Reports why the call will not run.
     pub fn refuse(mut self, failure: Failure) {
-        self.fail(failure, 0);
+        self.fail(failure, HandlerReport::NONE);
     }
 
     /// Sends the encoded response to `to` instead, and returns its earlier destination.
@@ -189,15 +196,15 @@ impl<T, E> Reply<T, E> {
     /// Responds with a failure that the handler reported.
     pub(crate) fn answer_with_failure(mut self, failure: Failure) {
         inherited::failed(failure.reason());
-        self.fail(failure, inherited::spent());
+        self.fail(failure, inherited::report());
     }
 
-    fn fail(&mut self, failure: Failure, retries_spent: u32) {
+    fn fail(&mut self, failure: Failure, report: HandlerReport) {
         match self.target.take() {
             Some(ReplyTarget::Local(caller)) => {
-                drop(caller.send(Settled { result: Err(failure), retries_spent }));
+                drop(caller.send(Settled { result: Err(failure), report }));
             }
-            Some(ReplyTarget::Wire(responder, _)) => responder.fail(failure, retries_spent),
+            Some(ReplyTarget::Wire(responder, _)) => responder.fail(failure, report),
             None => {}
         }
     }
@@ -208,15 +215,15 @@ impl<T, E> Drop for Reply<T, E> {
         if self.target.is_none() {
             return;
         }
-        self.fail(unanswered(self.has_begun), retries_spent_by(self.has_begun));
+        self.fail(unanswered(self.has_begun), report_of_dropped(self.has_begun));
     }
 }
 
-/// The number of retries that a dropped handler used, which is 0 if it never started. `inherited::spent`
-/// returns the count of the handler that is being polled. It must not be used for a handler that never
+/// The report of a dropped handler, which is empty if it never started. `inherited::report`
+/// returns that of the handler that is being polled. It must not be used for a handler that never
 /// started, because such a handler may be dropped while a different one is polled.
-pub(crate) fn retries_spent_by(has_begun: bool) -> u32 {
-    if has_begun { inherited::spent() } else { 0 }
+pub(crate) fn report_of_dropped(has_begun: bool) -> HandlerReport {
+    if has_begun { inherited::report() } else { HandlerReport::NONE }
 }
 
 /// The failure that a reply reports if it is dropped without a response.
@@ -276,35 +283,35 @@ impl Responder {
     }
 
     /// Sends a result that was produced earlier.
-    pub(crate) fn settle(self, Settled { result, retries_spent }: Settled<RawReply>) {
+    pub(crate) fn settle(self, Settled { result, report }: Settled<RawReply>) {
         match result {
-            Ok(RawReply { status, body }) => self.send(status, &body, retries_spent),
-            Err(failure) => self.fail(failure, retries_spent),
+            Ok(RawReply { status, body }) => self.send(status, &body, report),
+            Err(failure) => self.fail(failure, report),
         }
     }
 
-    fn send(self, status: u8, body: &[u8], retries_spent: u32) {
+    fn send(self, status: u8, body: &[u8], report: HandlerReport) {
         match self.0 {
-            ResponderTarget::Channel(replies, call) => replies.send_answer(call, status, body, retries_spent),
+            ResponderTarget::Channel(replies, call) => replies.send_answer(call, status, body, report),
             // Ignore a send error, since the caller may be gone.
             ResponderTarget::Single(caller) => {
                 let reply = RawReply { status, body: Bytes::copy_from_slice(body) };
-                drop(caller.send(Settled { result: Ok(reply), retries_spent }));
+                drop(caller.send(Settled { result: Ok(reply), report }));
             }
-            ResponderTarget::WithMetadata(inner) => inner.send(status, body, retries_spent),
+            ResponderTarget::WithMetadata(inner) => inner.send(status, body, report),
         }
     }
 
-    fn fail(self, failure: Failure, retries_spent: u32) {
+    fn fail(self, failure: Failure, report: HandlerReport) {
         match self.0 {
-            ResponderTarget::Channel(replies, call) => replies.send_failure(call, &failure, retries_spent),
+            ResponderTarget::Channel(replies, call) => replies.send_failure(call, &failure, report),
             ResponderTarget::Single(caller) => {
-                drop(caller.send(Settled { result: Err(failure), retries_spent }));
+                drop(caller.send(Settled { result: Err(failure), report }));
             }
             ResponderTarget::WithMetadata(inner) => {
                 // Clear the buffer, because the next attempt on this node reuses it.
                 drop(inner.response_metadata.take());
-                inner.responder.fail(failure, retries_spent);
+                inner.responder.fail(failure, report);
             }
         }
     }
@@ -313,24 +320,28 @@ impl Responder {
 impl MetadataResponder {
     #[cold]
     #[inline(never)]
-    fn send(self, status: u8, body: &[u8], retries_spent: u32) {
-        let written = self.response_metadata.take();
+    fn send(self, status: u8, body: &[u8], report: HandlerReport) {
+        let written = self.response_metadata.take_for_reply(report);
         let body = if self.response_metadata.admit_reply(body.len()) { body } else { &[] };
         match written {
-            Some(written) => {
-                self.responder.send(status | status::NOTED, &notes::put(*written, body), retries_spent)
-            }
-            None => self.responder.send(status, body, retries_spent),
+            Some(written) => self.responder.send(status | status::NOTED, &notes::put(*written, body), report),
+            None => self.responder.send(status, body, report),
         }
     }
 }
 
-/// Appends the fields that follow the call id in a reply: the status, the service's queue age, and the number
-/// of retries used, if any.
-pub(crate) fn put_reply_head(buffer: &mut BytesMut, status: u8, queue_age: u8, retries_spent: u32) {
-    let flag = if retries_spent == 0 { 0 } else { status::SPENT };
-    buffer.put_slice(&[status | flag, queue_age]);
-    if retries_spent > 0 {
-        frame::put_varint(buffer, retries_spent.into());
+/// Appends the fields that follow the call id in a reply: the status, the service's queue age, and the
+/// report, if any.
+pub(crate) fn put_reply_head(buffer: &mut BytesMut, status: u8, queue_age: u8, report: HandlerReport) {
+    if report == HandlerReport::NONE {
+        return buffer.put_slice(&[status, queue_age]);
+    }
+    buffer.put_slice(&[status | status::SPENT, queue_age]);
+    frame::put_varint(buffer, report.retries_spent.into());
+    if report.is_uncaught {
+        // Older nodes reject an unknown flag, but read a padded varint as the same number.
+        let last = buffer.len() - 1;
+        buffer[last] |= 0x80;
+        buffer.put_u8(0);
     }
 }

@@ -5,13 +5,18 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use crate::{
-    call::{Failure, Labels, Reason, inherited, notes::ResponseMetadataBuffer, stream::Receiver},
+    call::{
+        Failure, Labels, Reason,
+        inherited::{self, HandlerReport},
+        notes::ResponseMetadataBuffer,
+        stream::Receiver,
+    },
     codec::Codec,
     layer::LayeredAnswer,
     service::{
         Answers, Form, LocalAnswer, Settled, StreamForm,
         contract::streams::EncodedValue,
-        replies::reply::{not_encodable, retries_spent_by, too_large, unanswered},
+        replies::reply::{not_encodable, report_of_dropped, too_large, unanswered},
     },
     wire::{
         frame::status,
@@ -71,7 +76,8 @@ impl RawStreamReply {
         bytes_max: usize,
     ) -> Result<Self, Failure> {
         // The `NOTED` flag means that the body starts with response metadata, which `notes::put` prepends.
-        if let Some(written) = response_metadata.and_then(|buffer| buffer.take()) {
+        if let Some(written) = response_metadata.and_then(|buffer| buffer.take_for_reply(inherited::report()))
+        {
             (self.status, self.body) = (self.status | status::NOTED, notes::put(*written, &self.body));
         }
         if self.body.len() > bytes_max {
@@ -122,17 +128,20 @@ impl<A: Answers> StreamReply<A> {
     /// error.
     pub fn answer(mut self, answer: Result<A::Value, A::Error>, forms: (A::Form, Form<A::Error>)) {
         inherited::answered(answer.is_ok());
+        if let Err(own) = &answer {
+            forms.1.check_for_uncaught(own);
+        }
         match self.target.take() {
             // Ignore a send error, since the caller may be gone.
             Some(StreamReplyTarget::Local(caller)) => {
-                drop(caller.send(Settled { result: Ok(answer), retries_spent: inherited::spent() }));
+                drop(caller.send(Settled { result: Ok(answer), report: inherited::report() }));
             }
             Some(StreamReplyTarget::Wire { channel, codec, item_bytes_max, response_metadata }) => {
                 let (value_form, error_form) = forms;
                 let result = encode::<A>(answer, value_form, error_form, codec, item_bytes_max);
                 let result =
                     result.and_then(|reply| reply.finish(response_metadata.as_ref(), item_bytes_max));
-                drop(channel.send(Settled { result, retries_spent: inherited::spent() }));
+                drop(channel.send(Settled { result, report: inherited::report() }));
             }
             None => {}
         }
@@ -140,22 +149,22 @@ impl<A: Answers> StreamReply<A> {
 
     /// Reports why the call will not run.
     pub fn refuse(mut self, failure: Failure) {
-        self.fail(failure, 0);
+        self.fail(failure, HandlerReport::NONE);
     }
 
     /// Responds with a failure that the handler reported.
     pub(crate) fn answer_with_failure(mut self, failure: Failure) {
         inherited::failed(failure.reason());
-        self.fail(failure, inherited::spent());
+        self.fail(failure, inherited::report());
     }
 
-    fn fail(&mut self, failure: Failure, retries_spent: u32) {
+    fn fail(&mut self, failure: Failure, report: HandlerReport) {
         match self.target.take() {
             Some(StreamReplyTarget::Local(caller)) => {
-                drop(caller.send(Settled { result: Err(failure), retries_spent }));
+                drop(caller.send(Settled { result: Err(failure), report }));
             }
             Some(StreamReplyTarget::Wire { channel, .. }) => {
-                drop(channel.send(Settled { result: Err(failure), retries_spent }));
+                drop(channel.send(Settled { result: Err(failure), report }));
             }
             None => {}
         }
@@ -187,7 +196,7 @@ impl<A: Answers> Drop for StreamReply<A> {
         if self.target.is_none() {
             return;
         }
-        self.fail(unanswered(self.has_begun), retries_spent_by(self.has_begun));
+        self.fail(unanswered(self.has_begun), report_of_dropped(self.has_begun));
     }
 }
 

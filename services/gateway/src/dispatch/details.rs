@@ -83,6 +83,21 @@ pub(crate) fn trailer(status: &[u8]) -> Option<(String, String)> {
     (!status.is_empty()).then(|| (TRAILER.to_owned(), BASE64_NOPAD.encode(status)))
 }
 
+/// Whether the details in an encoded `google.rpc.Status` show that its server wrote it for clients. Middleware may add
+/// a request id, a stack trace or an empty `ErrorInfo` to any error.
+pub(crate) fn are_for_clients(status: &[u8]) -> bool {
+    let Ok(Status { details, .. }) = Status::decode(status) else { return false };
+    let may_be_stack = |detail: &Any| type_name(detail) == "google.rpc.DebugInfo" || *detail == *OMISSION;
+    let is_deliberate = |detail: &Any| match type_name(detail) {
+        "google.rpc.RequestInfo" => false,
+        "google.rpc.ErrorInfo" => {
+            ErrorInfo::decode(&detail.value[..]).is_ok_and(|info| !info.reason.is_empty())
+        }
+        _ => true,
+    };
+    details.iter().any(is_deliberate) && !details.iter().any(may_be_stack)
+}
+
 /// The size of the metadata other than [`TRAILER`], as HTTP/2 counts it.
 pub(crate) fn bytes_beside(metadata: &AnswerMetadata) -> usize {
     let others = metadata.headers.iter().chain(&metadata.trailers).filter(|(name, _)| name != TRAILER);

@@ -109,9 +109,13 @@ impl ImportedService {
 
     /// Keeps an uncaught error inside the mesh. gRPC libraries send it as `UNKNOWN`, and Go's recovery
     /// middleware as `INTERNAL`.
-    fn cause_of(&self, status: &Status) -> Option<Cause> {
-        let cause = if self.discloses_uncaught { Cause::Public } else { Cause::Internal };
-        matches!(status.code, Code::Unknown | Code::Internal).then_some(cause)
+    fn cause_of(&self, status: &Status, trailers: &HeaderMap) -> Option<Cause> {
+        match status.code {
+            Code::Unknown | Code::Internal if self.discloses_uncaught => Some(Cause::Public),
+            Code::Internal if details::are_for_clients(&headers::error_details(trailers, 0)) => None,
+            Code::Unknown | Code::Internal => Some(Cause::Uncaught),
+            _ => None,
+        }
     }
 
     /// The current descriptor of a message that a method takes or returns.
@@ -170,7 +174,7 @@ impl Download {
         };
         let other_bytes = self.add_trailers(reply.trailers());
         let Err(status) = end else { return Ok(None) };
-        let cause = self.responses.service.cause_of(&status);
+        let cause = self.responses.service.cause_of(&status, reply.trailers());
         let is_transient = status.code == Code::Unavailable;
         let failure =
             if is_transient { interrupted(&status) } else { Failure::from(status).with_cause(cause) };
@@ -289,7 +293,7 @@ impl RawService for ImportedService {
             Err(status) if is_interruption(status.code, descriptor) => {
                 Err(interrupted(&status).with_status_details(headers::error_details(&trailers, 0)).into())
             }
-            Err(status) => Err(service_error(self.cause_of(&status), status, codec, metadata)),
+            Err(status) => Err(service_error(self.cause_of(&status, &trailers), status, codec, metadata)),
         }
     }
 }

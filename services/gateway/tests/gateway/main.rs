@@ -30,4 +30,5 @@ mod port;
 mod publish;
 mod qtalk;
 mod socket;
+mod uncaught;
 mod uploads;

@@ -1,7 +1,7 @@
 //! Recognizes causes in errors that have no mark, by the wording of released versions.
 //!
-//! Older nodes send no mark. A cause also loses its mark as a plain string: in a handler's own error, in a `Status`,
-//! in `MailboxError::Full` or in the error of a replica. Never add a phrase for a new error: mark it instead.
+//! Older nodes send no mark. Released programs also rely on these phrases where they turn a failure into a string, as
+//! do the released formats of `MailboxError::Full` and of a replica's error. Never add a phrase: mark the error instead.
 
 use qmesh::Code;
 

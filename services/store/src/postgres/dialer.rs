@@ -12,7 +12,7 @@ use super::{
     failure::{Failure, describe},
     passfile,
     settings::{Host, Settings},
-    tls::{self, Mode},
+    tls::{self, Mode, PresentedCertificate},
 };
 
 /// The attempts to connect to one host.
@@ -120,9 +120,11 @@ impl Dialer<'_> {
     }
 
     async fn attempt(&mut self, config: &Config) -> Result<Option<Connection>, String> {
+        let presented = PresentedCertificate::default();
+        let for_verifier = Arc::clone(&presented);
         let tls = match config.get_ssl_mode() {
             SslMode::Disable => None,
-            _ => Some(read_files(self.settings, |settings| settings.tls.connector()).await?),
+            _ => Some(read_files(self.settings, move |settings| settings.tls.connector(for_verifier)).await?),
         };
         let connecting = Box::pin(async {
             match tls {
@@ -138,7 +140,10 @@ impl Dialer<'_> {
         });
         self.reasons.push(match timeout(self.settings.connect_timeout, connecting).await {
             Ok(Ok(connection)) => return Ok(Some(connection)),
-            Ok(Err(error)) => tls::with_advice(describe(&error), self.host.is_local()),
+            Ok(Err(error)) => match tls::advice(&error, &presented, self.host.is_local()) {
+                Some(advice) => format!("{} ({advice})", describe(&error)),
+                None => describe(&error),
+            },
             Err(_late) => "no answer within connect_timeout".to_owned(),
         });
         Ok(None)

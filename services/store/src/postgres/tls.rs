@@ -1,9 +1,11 @@
 //! TLS to the database, with libpq's meanings of `sslmode` and of its files.
 
 use std::{
+    error::Error as _,
     fmt::Display,
+    io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 use rustls::{
@@ -20,7 +22,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _};
 use tokio_postgres_rustls::MakeRustlsConnect;
 use x509_cert::{
-    Certificate,
+    Certificate, Version,
     der::{Decode as _, Encode as _},
 };
 
@@ -62,7 +64,11 @@ struct Verifier {
     authorities: Option<Authorities>,
     checks_name: bool,
     algorithms: WebPkiSupportedAlgorithms,
+    presented: PresentedCertificate,
 }
+
+/// The server's certificate, once a handshake has got that far.
+pub(super) type PresentedCertificate = Arc<OnceLock<CertificateDer<'static>>>;
 
 #[derive(Debug)]
 struct Authorities {
@@ -72,21 +78,34 @@ struct Authorities {
     certificates: Vec<CertificateDer<'static>>,
 }
 
-/// Appends advice to a connection error. It matches on strings, because tokio-postgres exposes some causes
-/// only as text.
-pub(super) fn with_advice(why: String, is_local: bool) -> String {
-    let advice = if why.contains("does not support TLS") && !is_local {
-        "messages never travel unencrypted to another host: turn on ssl at the server, or use `qmesh forward`"
-    } else if why.contains("UnknownIssuer") {
-        "sslrootcert must name the server's certificate authority"
-    } else if why.contains("not valid for name") || why.contains("NotValidForName") {
-        "sslmode=verify-full needs the host name in the certificate's subjectAltName"
-    } else if why.contains("UnsupportedCertVersion") {
-        "issue the server's certificate again with a subjectAltName, which makes it X.509 version 3"
-    } else {
-        return why;
+/// Returns the remedy for a connection error, if it is about TLS.
+pub(super) fn advice(
+    error: &tokio_postgres::Error,
+    presented: &PresentedCertificate,
+    is_local: bool,
+) -> Option<&'static str> {
+    let Some(io_error) = error.source()?.downcast_ref::<io::Error>() else {
+        // Another host must use TLS, and only its refusal fails before the handshake without an I/O error.
+        let has_refused_tls = !is_local && presented.get().is_none() && error.as_db_error().is_none();
+        return has_refused_tls.then_some(
+            "messages never travel unencrypted to another host: turn on ssl at the server, or use `qmesh forward`",
+        );
     };
-    format!("{why} ({advice})")
+    let Error::InvalidCertificate(problem) = io_error.get_ref()?.downcast_ref::<Error>()? else {
+        return None;
+    };
+    match problem {
+        CertificateError::UnknownIssuer => Some("sslrootcert must name the server's certificate authority"),
+        CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+            Some("sslmode=verify-full needs the host name in the certificate's subjectAltName")
+        }
+        CertificateError::Other(_)
+            if decode(presented.get()?).ok()?.tbs_certificate.version != Version::V3 =>
+        {
+            Some("issue the server's certificate again with a subjectAltName, which makes it X.509 version 3")
+        }
+        _ => None,
+    }
 }
 
 fn file_error(path: &Path, why: impl Display) -> String {
@@ -145,12 +164,13 @@ impl Tls {
     }
 
     /// Builds a TLS connector from the current contents of the files.
-    pub(super) fn connector(&self) -> Result<MakeRustlsConnect, String> {
+    pub(super) fn connector(&self, presented: PresentedCertificate) -> Result<MakeRustlsConnect, String> {
         let provider = Arc::new(default_provider());
         let verifier = Verifier {
             authorities: self.authorities()?,
             checks_name: self.mode == Mode::VerifyFull,
             algorithms: provider.signature_verification_algorithms,
+            presented,
         };
         let identity = self.identity(&provider)?;
         let versions: &[_] = if self.allows_tls12 { &[&TLS13, &TLS12] } else { &[&TLS13] };
@@ -223,6 +243,7 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        self.presented.get_or_init(|| certificate.clone().into_owned());
         let Some(Authorities { roots, certificates }) = &self.authorities else {
             return Ok(ServerCertVerified::assertion());
         };

@@ -55,6 +55,8 @@ async fn each_sslmode_verifies_a_tls_only_postgres_as_documented() {
 
     server.configure("ssl_max_protocol_version = ''");
     server.restart_with_certificate("ada");
+    // Whether a certificate without extensions has version 1 depends on the version of OpenSSL.
+    assert_fails(connect("db.test", "sslmode=verify-full&sslrootcert=@root.crt").await, "subjectAltName");
     connect("db.test", "sslmode=require&channel_binding=require").await.unwrap();
 }
 

@@ -205,7 +205,7 @@ fn call_error(error: CallError, peer: &Peer, converter: Converter) -> RawError {
         CallError::Unknown(why) => frame_failure(&why).into(),
         CallError::Remote(text) => {
             let text = excerpt(&text, ERROR_BYTES_MAX);
-            let cause = text.starts_with(PANIC_PREFIX).then_some(Cause::Internal);
+            let cause = text.starts_with(PANIC_PREFIX).then_some(Cause::Uncaught);
             match converter.mesh.encode(&text) {
                 Ok(value) => {
                     OwnError { value: value.into(), text, code: None, metadata: AnswerMetadata::default() }
