@@ -202,7 +202,7 @@ def slow_readers_stall_only_their_own_streams(mesh: Servers) -> None:
 def the_limit_on_connections_can_be_raised(mesh: Servers) -> None:
     client = Client(import_lab(mesh, "limited", "--limit", f"import.connections={CONNECTIONS_MAX + 1}"))
     idle = []
-    for _ in range(2 * CONNECTIONS_MAX):
+    for _ in range(2 * CONNECTIONS_MAX + 1):
         idle.append(client.tail(Note(text="idle"), timeout=PATIENCE))
         next(idle[-1])
     agree("a call beside idle streams", client.ask(Note(text="hi"), timeout=PATIENCE).text, "hi")
@@ -217,11 +217,12 @@ def a_stream_limit_opens_further_connections(mesh: Servers) -> None:
         agree("a call beside idle streams", client.ask(Note(text="hi"), timeout=PATIENCE / 2).text, "hi")
         idle.append(client.tail(Note(text="idle"), timeout=2 * PATIENCE))
         next(idle[-1])
-    shed = [client.ask.future(Note(), timeout=PATIENCE), client.tail(Note(), timeout=PATIENCE)]
-    agree("calls beyond the limit", [outcome_of(each) for each in shed], [("UNAVAILABLE", "NOT_EXECUTED", "overloaded")] * 2)
-    waiting = [client.ask.future(Note(text="hi"), timeout=PATIENCE) for _ in range(10)]
+    agree("a stream beyond the limit", outcome_of(client.tail(Note(), timeout=PATIENCE)), ("UNAVAILABLE", "NOT_EXECUTED", "overloaded"))
+    calls = [client.ask.future(Note(text="hi"), timeout=PATIENCE) for _ in range(10)]
+    agree("calls at the limit", [each.result().text for each in calls], ["hi"] * 10)
+    waiting = [client.tail(Note(text="hi"), timeout=PATIENCE) for _ in range(10)]
     idle.pop().cancel()
-    agree("calls share a released stream", [each.result().text for each in waiting], ["hi"] * 10)
+    agree("streams share a released one", [note.text for each in waiting for note in each], ["hi"] * 10)
     log = next(Path(mesh.folder).glob("*-qmesh.log"))
     wait("a warning", lambda: "no free stream" in log.read_text())
     agree("the endpoint was withdrawn", "withdrawn" in log.read_text(), False)

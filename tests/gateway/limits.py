@@ -25,7 +25,7 @@ import memory_clients as clients
 from servers import PATIENCE, Servers, agree, free_port, servers, wait
 
 IDLE_CONNECTIONS = 10_000
-HTTP2_STREAMS = 256
+HTTP2_STREAMS = 600
 HEALTH = b"GET /qmesh/health HTTP/1.1\r\nhost: localhost\r\n\r\n"
 SERVE = ("serve", "echo.Echo", "clock.Clock")
 SAY = ("/echo.Echo/Say", b'{"text":"hi"}')
@@ -139,7 +139,7 @@ def calls(node: Node) -> None:
 
 
 def http2(node: Node) -> None:
-    node.start(*SERVE)
+    node.start(*SERVE, limits=f"http2.waiting={HTTP2_STREAMS}")
     channel: Any = node.held.enter_context(grpc.insecure_channel(f"127.0.0.1:{node.ports['gateway']}"))
     watch = channel.unary_stream("/grpc.health.v1.Health/Watch")
     streams = [watch(b"") for _ in range(HTTP2_STREAMS - 1)]
@@ -148,10 +148,12 @@ def http2(node: Node) -> None:
     channel.unary_unary(SAY[0])(b"", timeout=PATIENCE)
     last = watch(b"")
     next(last)
-    queued = channel.unary_unary(SAY[0]).future(b"")
-    node.reports("gateway.requests_per_connection")
+    say = channel.unary_unary(SAY[0])
+    wait("a refusal", lambda: say.future(b"", timeout=PATIENCE).code() == grpc.StatusCode.UNAVAILABLE)
+    channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=PATIENCE)
+    node.reports("http2.waiting")
     last.cancel()
-    queued.result(PATIENCE)
+    wait("a call", lambda: say.future(b"", timeout=PATIENCE).code() == grpc.StatusCode.OK)
     agree("the other streams continue", all(stream.is_active() for stream in streams), True)
 
 
@@ -182,7 +184,8 @@ def messages(node: Node) -> None:
 
 def qight_commands(node: Node) -> None:
     node.start("mailbox", "serve", limits="qight.commands_per_connection=1", ports=("qight",))
-    with clients.quic_streams(node.ports["qight"], "qight", b"HELLO", 1, 2):
+    with clients.quic_streams(node.ports["qight"], "qight", b"HELLO", 1, 2) as read_last:
+        agree("the second command is refused", b"commands_per_connection=1" in read_last(), True)
         node.reports("qight.commands_per_connection")
 
 

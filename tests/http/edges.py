@@ -26,6 +26,13 @@ http2.createServer().on("stream", (stream, headers) => {
   stream.session.goaway(0, stream.id - 2);
 }).listen(process.argv[1], "127.0.0.1");
 """
+# A server that allows 100 streams per connection, and never ends /feed.
+LIMITED = """
+require("node:http2").createServer({ settings: { maxConcurrentStreams: 100 } }).on("stream", (stream, headers) => {
+  stream.on("error", () => {});
+  stream.respond({ "content-type": "text/event-stream" }, { endStream: headers[":path"] !== "/feed" });
+}).listen(process.argv[1], "127.0.0.1");
+"""
 STREAMS_MAX = 3072
 OPEN_MAX = 3584
 
@@ -50,6 +57,19 @@ def check_declined(here: Web) -> None:
         before = int(ask(port, "GET", "/ran").body)
         response = ask(port, "POST", path)
         here.expect(response.status == 200 and int(ask(port, "GET", "/ran").body) == before + 1, f"{path}: {response}")
+
+
+def check_full_h2c_connection(here: Web) -> None:
+    server = free_port()
+    here.member(here.server("limited", server, "node", "-e", LIMITED, str(server)), "limited", scheme="h2c")
+    port = here.forward("limited", "--name", "to-limited")
+    with contextlib.ExitStack() as held:
+        feeds = [held.enter_context(socket.create_connection(("127.0.0.1", port), PATIENCE)) for _ in range(120)]
+        for feed in feeds:
+            feed.sendall(b"GET /feed HTTP/1.1\r\nhost: limited.mesh\r\n\r\n")
+        statuses = Counter(feed.recv(4096)[9:12] for feed in feeds)
+        here.expect(statuses == {b"200": 120}, f"more streams than a connection has: {statuses}")
+        here.expect(ask(port, "POST", "/", {"Host": "limited.mesh"}).status == 200, "a request beside them")
 
 
 def check_drains(here: Web) -> None:
@@ -113,6 +133,7 @@ def main() -> None:
     with web() as here:
         check_migration(here)
         check_declined(here)
+        check_full_h2c_connection(here)
         check_drains(here)
         check_streams(here)
 

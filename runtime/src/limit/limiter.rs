@@ -11,7 +11,10 @@ use std::{
 use tokio::time::Instant;
 
 use super::names::Limit;
-use crate::time::{duration::millis, rate_limit::RateLimit};
+use crate::{
+    contract::{Failure, Reason},
+    time::{duration::millis, rate_limit::RateLimit},
+};
 
 /// How long `doctor` reports a limit after it was last reached.
 const REPORTED_FOR: Duration = Duration::from_secs(30);
@@ -111,13 +114,23 @@ impl Limiter {
         }
     }
 
+    /// [Reports](Self::report) the limit, and returns the failure for the caller: *not executed: overloaded*.
+    #[must_use]
+    pub fn refuse(&self) -> Failure {
+        self.report();
+        let detail = format!("the limit {}={} is reached; retry later", self.limit(), self.max);
+        Failure::not_executed(Reason::Overloaded, detail)
+    }
+
     /// Returns how often the limit was reached on this node.
     #[must_use]
     pub fn times_reached(&self) -> u64 {
         self.record.times_reached.load(Relaxed)
     }
 
-    pub(crate) fn limit(&self) -> Limit {
+    /// Returns the limit.
+    #[must_use]
+    pub fn limit(&self) -> Limit {
         self.record.limit
     }
 

@@ -59,6 +59,8 @@ limits! {
         "HTTP connections of a forwarder";
     ForwardRequests, "forward.requests_per_connection", 256,
         "Requests per HTTP/2 connection of a forwarder";
+    Http2Waiting, "http2.waiting", 32_768,
+        "Streams and long polls per HTTP/2 connection";
     TcpConnections, "tcp.connections", 4096,
         "Connections of an exposed or forwarded socket";
     ImportConnections, "import.connections", 16,

@@ -9,7 +9,7 @@ use tokio::{
 };
 
 use super::limiter::Limiter;
-use crate::contract::{Failure, Reason};
+use crate::contract::Failure;
 
 /// Interval at which a waiter asks an idle holder to leave. Waits are counted in these steps, so that a pause of the
 /// process causes no rejections.
@@ -85,7 +85,7 @@ impl Slots {
     pub async fn take(&self) -> Result<Slot, Failure> {
         match self.try_take() {
             Some(slot) => Ok(slot),
-            None => Box::pin(self.wait()).await.ok_or_else(|| self.refuse()),
+            None => Box::pin(self.wait()).await.ok_or_else(|| self.limiter.refuse()),
         }
     }
 
@@ -132,11 +132,5 @@ impl Slots {
             *self.filled_at.lock() = Some(Instant::now());
         }
         Slot { _permit: permit }
-    }
-
-    fn refuse(&self) -> Failure {
-        self.limiter.report();
-        let detail = format!("the limit {}={} is reached; retry later", self.limiter.limit(), self.max());
-        Failure::not_executed(Reason::Overloaded, detail)
     }
 }

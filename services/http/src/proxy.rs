@@ -6,18 +6,19 @@ use std::{
     future::pending,
     io,
     net::SocketAddr,
-    pin::pin,
+    pin::{Pin, pin},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture};
 use http::{Method, Request, Response, Version};
-use http_body_util::BodyExt as _;
+use http_body::SizeHint;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -31,7 +32,7 @@ use qmesh::{
 };
 use qmesh_ingress::{
     Descriptors, Linger, accept,
-    admission::{Gate, Ticket},
+    admission::{Gate, OpenRequest, Ticket},
     budget::Budget,
 };
 use tokio::{
@@ -42,7 +43,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    body::Body,
+    body::{Body, NextFrame},
     client::Client,
     connection::Connection,
     executor::InGroup,
@@ -90,6 +91,12 @@ struct Activity {
     /// Whether a request has arrived since the last check.
     was_used: AtomicBool,
     is_http2: AtomicBool,
+}
+
+/// The body of a response, which keeps its request open.
+struct OpenBody {
+    body: Body,
+    request: OpenRequest,
 }
 
 impl Proxy {
@@ -187,9 +194,9 @@ impl Proxy {
     }
 
     async fn run<S: Duplex>(self, early: Bytes, stream: S, reset: Reset<S>) {
+        let account = Budget::of(&self.node).account("http proxy").lasting();
         // The budget counts a rejection, and `qmesh doctor` reports it.
-        let Ok(memory) = Budget::of(&self.node).account("http proxy").lasting().reserve(CONNECTION_BYTES)
-        else {
+        let Ok(memory) = account.reserve(CONNECTION_BYTES) else {
             return;
         };
         let ((connection, mut stream), drain) =
@@ -198,8 +205,8 @@ impl Proxy {
         stream.account = Some(Budget::of(&self.node).account("http readers"));
         let ticket = self.gate.enter();
         let hurry = self.closing.child_token();
-        let stream =
-            TokioIo::new(Linger::new(stream, LINGER_MAX, hurry.clone(), memory).holding(Arc::clone(&ticket)));
+        let stream = Linger::new(stream, LINGER_MAX, hurry.clone(), memory).holding(Arc::clone(&ticket));
+        let stream = TokioIo::new(ticket.announce_on(stream, account));
         let (shared, activity) = (Arc::new((self.clone(), connection)), Arc::<Activity>::default());
         let seen = Arc::clone(&activity);
         let for_requests = Arc::clone(&ticket);
@@ -208,19 +215,14 @@ impl Proxy {
             seen.is_http2.store(request.version() == Version::HTTP_2, Relaxed);
             let shared = Arc::clone(&shared);
             let ticket = Arc::clone(&for_requests);
-            let open = ticket.begin_request(request.version() == Version::HTTP_2);
+            let mut open = ticket.begin_request(&request);
             async move {
-                let response = shared.0.respond(&shared.1, &ticket, request).await;
-                // The request stays open for as long as its response's body exists.
-                let holding = move |failure: Failure| {
-                    let _open = &open;
-                    failure
-                };
+                let response = open.responding(pin!(shared.0.respond(&shared.1, &ticket, request))).await;
                 let response = response.unwrap_or_else(|failure| problem(&failure));
-                Ok::<_, Infallible>(response.map(|body| body.map_err(holding)))
+                Ok::<_, Infallible>(response.map(|body| OpenBody { body, request: open }))
             }
         });
-        let builder = builder(&self.node, self.gate.http2_streams());
+        let builder = builder(&self.node, &self.gate);
         let mut serving = pin!(builder.serve_connection_with_upgrades(stream, service));
         tokio::select! {
             biased;
@@ -246,7 +248,7 @@ impl Proxy {
         ticket: &Ticket,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Failure> {
-        if !ticket.is_admitted() {
+        if !ticket.has_room() {
             Box::pin(ticket.admit()).await?;
         }
         let client = match &self.client {
@@ -296,6 +298,29 @@ impl Proxy {
     }
 }
 
+// === impl OpenBody ===
+
+impl http_body::Body for OpenBody {
+    type Data = Bytes;
+    type Error = Failure;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<NextFrame>> {
+        let polled = self.body.poll_next(cx);
+        if polled.is_pending() {
+            self.request.note_pending(cx);
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
 // === impl Activity ===
 
 impl Activity {
@@ -329,7 +354,7 @@ fn service_name<B>(request: &Request<B>) -> Result<&str, Failure> {
     })
 }
 
-fn builder(node: &NodeRef, streams_max: u32) -> Builder<InGroup> {
+fn builder(node: &NodeRef, gate: &Gate) -> Builder<InGroup> {
     let mut builder = Builder::new(InGroup(node.task_group("http/streams")));
     builder
         .http1()
@@ -343,11 +368,13 @@ fn builder(node: &NodeRef, streams_max: u32) -> Builder<InGroup> {
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE)
-        .max_concurrent_streams(streams_max)
+        .max_concurrent_streams(gate.fixed_http2_streams())
         .max_header_list_size(BUFFER_BYTES)
         .max_send_buf_size(BUFFER_BYTES as usize)
         .initial_stream_window_size(BUFFER_BYTES)
-        .initial_connection_window_size(BUFFER_BYTES.saturating_mul(streams_max).min(WINDOW_BYTES_MAX));
+        .initial_connection_window_size(
+            BUFFER_BYTES.saturating_mul(gate.http2_streams()).min(WINDOW_BYTES_MAX),
+        );
     builder
 }
 

@@ -9,6 +9,7 @@ use http::{
     uri::{Authority, Scheme},
 };
 use http_body::Body as _;
+use http_body_util::BodyExt as _;
 use hyper_util::{
     client::legacy::{Client, Error},
     rt::{TokioIo, TokioTimer},
@@ -39,6 +40,9 @@ const INTERIM_MAX: usize = 4;
 const BUFFER_BYTES: u32 = 256 << 10;
 /// The receive window of an HTTP/2 connection. It is so large that stalled streams never block the others.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+/// Open requests per HTTP/2 connection: the least that RFC 9113 advises servers to allow. hyper would queue those
+/// beyond the server's limit, even behind endless streams.
+const REQUESTS_PER_CONNECTION: usize = 100;
 
 type Pool = Client<BoxCloneSyncService<Uri, TokioIo<TcpStream>, std::io::Error>, Body>;
 
@@ -47,8 +51,10 @@ pub(crate) struct Upstream {
     pub(crate) url: ServerUrl,
     /// The connections, and the helper tasks of their pools.
     pub(crate) tasks: TaskGroup,
-    http1: Pool,
-    http2: Pool,
+    http1: Arc<Pool>,
+    /// Each has one connection per host name. An open request holds a reference.
+    http2: Mutex<Vec<Arc<Pool>>>,
+    new_http2: Box<dyn Fn() -> Pool + Send + Sync>,
 }
 
 /// The interim responses to one request.
@@ -77,12 +83,20 @@ impl Upstream {
             .http2_max_header_list_size(BUFFER_BYTES)
             .http2_initial_stream_window_size(BUFFER_BYTES)
             .http2_initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        Self {
-            url,
-            tasks,
-            http1: builder.build(connector.clone()),
-            http2: builder.http2_only(true).build(connector),
+        let http1 = Arc::new(builder.build(connector.clone()));
+        builder.http2_only(true);
+        let new_http2 = Box::new(move || builder.build(connector.clone()));
+        Self { url, tasks, http1, http2: Mutex::default(), new_http2 }
+    }
+
+    fn http2_with_room(&self) -> Arc<Pool> {
+        let mut pools = self.http2.lock();
+        if let Some(pool) = pools.iter().find(|pool| Arc::strong_count(pool) <= REQUESTS_PER_CONNECTION) {
+            return Arc::clone(pool);
         }
+        let pool = Arc::new((self.new_http2)());
+        pools.push(Arc::clone(&pool));
+        pool
     }
 
     /// Sends a request whose URI is a path. It is *not executed* if no connection could be opened.
@@ -94,10 +108,10 @@ impl Upstream {
             authority = host.unwrap_or(authority);
             request.headers_mut().remove(EXPECT);
             *request.version_mut() = Version::HTTP_2;
-            &self.http2
+            self.http2_with_room()
         } else {
             prepare_http1(&mut request, &hints);
-            &self.http1
+            Arc::clone(&self.http1)
         };
         let mut uri = std::mem::take(request.uri_mut()).into_parts();
         (uri.scheme, uri.authority) = (Some(Scheme::HTTP), Some(authority));
@@ -108,7 +122,12 @@ impl Upstream {
             response.extensions_mut().insert(interim);
         }
         let version = response.version();
-        Ok(response.map(|body| Body::received(body, version, Reason::ConnectionLost)))
+        // The request counts for as long as its response's body exists.
+        let holding = move |error: hyper::Error| {
+            let _pool = &pool;
+            error
+        };
+        Ok(response.map(|body| Body::received(body.map_err(holding), version, Reason::ConnectionLost)))
     }
 }
 

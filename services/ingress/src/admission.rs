@@ -3,28 +3,39 @@
 //! A port accepts more connections than its limit, so that it can always answer: with its health, or with a refusal.
 //! At the limit, the connection that has been idle longest closes in favour of a new one.
 //!
-//! An HTTP/2 client queues the requests beyond its connection's limit, where no response can reach them. A connection
-//! that stays full is only reported: GOAWAY would fail the queued requests of a client that does not resend them.
+//! An HTTP/2 client queues the requests beyond its connection's limit, where no response can reach them. Requests that
+//! only wait therefore leave that limit, and count against `http2.waiting`, which refuses.
 
 use std::{
+    future::poll_fn,
+    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
+    task::Context,
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
+use hyper::{Method, Request, Version};
 use parking_lot::Mutex;
 use qmesh::{
     Failure, NodeRef,
-    limit::{Limiter, Slot, Slots},
+    limit::{Limit, Limiter, Slot, Slots},
 };
 use tokio::{
     sync::{Notify, OnceCell},
-    time::{sleep, timeout},
+    time::{Sleep, sleep, timeout},
 };
 
-use crate::{budget::Budget, descriptors::OpenFiles};
+pub use crate::http2::Announcer;
+use crate::{
+    budget::{Account, Budget},
+    descriptors::OpenFiles,
+    headers,
+    http2::Load,
+};
 
 /// Time without a request after which a connection gives way. Closing a busier one could lose its next request.
 const IDLE_MIN: Duration = Duration::from_millis(500);
@@ -34,6 +45,17 @@ const REFUSED_GRACE: Duration = Duration::from_millis(100);
 const FULL_REPORTED_AFTER: Duration = Duration::from_secs(1);
 /// Connections that a port accepts beyond its limit and its waiters, to refuse them or to report its health.
 const SPARE_CONNECTIONS: usize = 1024;
+/// The time after which an HTTP/2 stream or a likely long poll counts as waiting.
+const WAITING_AFTER: Duration = Duration::from_millis(500);
+/// The same for any other request: the default timeout. A request without a timeout of its own must stay in its client's
+/// queue while its batch runs, because its time starts only here.
+const SLOW_CALL_WAITING_AFTER: Duration = Duration::from_secs(10);
+/// The requests of a connection are uploads, and no long polls, if they average more bytes than this.
+const POLL_BYTES_MAX: u64 = 16 << 10;
+/// The headers by which a request sets its timeout.
+const TIMEOUT_HEADERS: [&str; 3] = ["grpc-timeout", "connect-timeout-ms", headers::TIMEOUT];
+/// Requests that an HTTP/2 client may send before it knows its limit.
+const EARLY_REQUESTS_MAX: usize = 256;
 
 /// The limits of one port.
 #[derive(Debug)]
@@ -41,6 +63,8 @@ pub struct Gate {
     connections: Slots,
     files: Arc<OpenFiles>,
     requests_per_connection: Limiter,
+    /// `None` if waiting requests count like all others.
+    waiting: Option<Limiter>,
 }
 
 /// One connection at a [`Gate`]. Keep it for as long as the socket is open.
@@ -53,6 +77,7 @@ pub struct Ticket {
     is_http2: AtomicBool,
     begun: AtomicUsize,
     open: AtomicUsize,
+    load: Arc<Load>,
     /// Notified when the connection becomes busy, full or idle.
     changed: Notify,
 }
@@ -67,6 +92,18 @@ struct Places {
 #[derive(Debug)]
 pub struct OpenRequest {
     ticket: Arc<Ticket>,
+    phase: Phase,
+}
+
+/// How a request counts against the limits of its connection.
+#[derive(Debug)]
+enum Phase {
+    /// It never counts as waiting.
+    Fixed,
+    /// It counts as waiting this long after it is next pending.
+    Active(Duration),
+    Pending(Pin<Box<Sleep>>),
+    Waiting,
 }
 
 /// The segments of a path that name its route. One with a digit is likely an id, and is left out.
@@ -81,11 +118,20 @@ pub fn fitting_sessions(node: &NodeRef, bytes: usize) -> usize {
     (Budget::of(node).connections_of(bytes) / 3).min(OpenFiles::of(node).0.max() / 4)
 }
 
+fn is_likely_poll<B>(request: &Request<B>) -> bool {
+    request.method() == Method::GET
+        || request.headers().keys().any(|name| TIMEOUT_HEADERS.contains(&name.as_str()))
+}
+
 impl Gate {
-    /// Creates the gate of a port. All gates of a node also share its open files.
+    /// Creates the gate of a port. All gates of a node also share its open files. If a program has changed
+    /// `requests_per_connection` from its default, and not by its name, waiting requests count against it too.
     #[must_use]
     pub fn new(node: &NodeRef, connections: Slots, requests_per_connection: Limiter) -> Arc<Self> {
-        Arc::new(Self { connections, files: OpenFiles::of(node), requests_per_connection })
+        let is_own = requests_per_connection.max() != node.limiter(requests_per_connection.limit()).max();
+        let waiting =
+            Some(node.limiter(Limit::Http2Waiting)).filter(|waiting| !is_own || waiting.setting().is_some());
+        Arc::new(Self { connections, files: OpenFiles::of(node), requests_per_connection, waiting })
     }
 
     /// The limit for the port's accept loop.
@@ -94,7 +140,13 @@ impl Gate {
         self.connections.max().saturating_add(Slots::WAITERS_MAX + SPARE_CONNECTIONS)
     }
 
-    /// The concurrent streams to announce in HTTP/2.
+    /// The concurrent streams for hyper to announce, unless [`Ticket::announce_on`] does that.
+    #[must_use]
+    pub fn fixed_http2_streams(&self) -> Option<u32> {
+        self.waiting.is_none().then(|| self.http2_streams())
+    }
+
+    /// The concurrent streams of an HTTP/2 connection, apart from those that wait.
     #[must_use]
     pub fn http2_streams(&self) -> u32 {
         u32::try_from(self.requests_per_connection.max()).unwrap_or(u32::MAX)
@@ -111,25 +163,48 @@ impl Gate {
             is_http2: AtomicBool::new(false),
             begun: AtomicUsize::new(0),
             open: AtomicUsize::new(0),
+            load: Arc::default(),
             changed: Notify::new(),
         })
     }
 }
 
 impl Ticket {
+    /// Wraps the connection's stream for hyper. Streams beyond the limit are charged to `account`.
+    pub fn announce_on<S>(&self, stream: S, account: Account) -> Announcer<S> {
+        if self.gate.waiting.is_none() {
+            return Announcer::silent(stream);
+        }
+        Announcer::new(stream, self.gate.requests_per_connection.max(), Arc::clone(&self.load), account)
+    }
+
     /// Marks the connection as busy.
     #[must_use]
-    pub fn begin_request(self: &Arc<Self>, is_http2: bool) -> OpenRequest {
+    pub fn begin_request<B>(self: &Arc<Self>, request: &Request<B>) -> OpenRequest {
+        let is_http2 = request.version() >= Version::HTTP_2;
         let was_idle = self.open.fetch_add(1, Relaxed) == 0;
         self.begun.fetch_add(1, Relaxed);
         self.is_http2.store(is_http2, Relaxed);
         if was_idle || self.is_full() {
             self.changed.notify_one();
         }
-        OpenRequest { ticket: Arc::clone(self) }
+        let phase = if !is_http2 || self.gate.waiting.is_none() {
+            Phase::Fixed
+        } else if is_likely_poll(request) {
+            Phase::Active(WAITING_AFTER)
+        } else {
+            Phase::Active(SLOW_CALL_WAITING_AFTER)
+        };
+        OpenRequest { ticket: Arc::clone(self), phase }
     }
 
-    /// Whether the connection may be served without a call of [`admit`](Self::admit).
+    /// Whether a request may be served without a call of [`admit`](Self::admit).
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.is_admitted() && self.exceeded_limit().is_none()
+    }
+
+    /// Whether the connection has a place.
     #[must_use]
     pub fn is_admitted(&self) -> bool {
         self.places.initialized()
@@ -140,6 +215,9 @@ impl Ticket {
     /// # Errors
     /// A limit is reached, and has been reported.
     pub async fn admit(&self) -> Result<(), Failure> {
+        if let Some(limiter) = self.exceeded_limit() {
+            return Err(limiter.refuse());
+        }
         self.take_places().await.map(drop).inspect_err(|_| self.is_refused.store(true, Relaxed))
     }
 
@@ -188,7 +266,23 @@ impl Ticket {
     }
 
     fn is_full(&self) -> bool {
-        self.is_http2.load(Relaxed) && self.open.load(Relaxed) >= self.gate.requests_per_connection.max()
+        let announced = self.gate.requests_per_connection.max() + self.load.extra.load(Relaxed);
+        self.is_http2.load(Relaxed) && self.open.load(Relaxed) >= announced
+    }
+
+    fn exceeded_limit(&self) -> Option<&Limiter> {
+        let waiting = self.gate.waiting.as_ref()?;
+        if self.load.waiting.load(Relaxed) >= waiting.max() {
+            return Some(waiting);
+        }
+        // A client may replace all its requests before the old ones are dropped here.
+        let requests = &self.gate.requests_per_connection;
+        let tolerated = 2 * (requests.max() + self.load.extra_peak.load(Relaxed)) + EARLY_REQUESTS_MAX;
+        (self.open.load(Relaxed) > tolerated).then_some(requests)
+    }
+
+    fn has_large_requests(&self) -> bool {
+        self.load.received_bytes.load(Relaxed) > POLL_BYTES_MAX * self.begun.load(Relaxed) as u64
     }
 
     /// Waits until the connection's place is wanted. Returns `false` if it was used in the meantime.
@@ -225,8 +319,44 @@ impl Places {
     }
 }
 
+impl OpenRequest {
+    /// Awaits the head of the response.
+    pub async fn responding<F: Future + Unpin>(&mut self, mut response: F) -> F::Output {
+        let response = poll_fn(|cx| {
+            let polled = response.poll_unpin(cx);
+            if polled.is_pending() && !self.ticket.has_large_requests() {
+                self.note_pending(cx);
+            }
+            polled
+        })
+        .await;
+        if matches!(self.phase, Phase::Active(_) | Phase::Pending(_)) {
+            self.phase = Phase::Active(WAITING_AFTER);
+        }
+        response
+    }
+
+    /// Call this whenever the body of the response is pending. It wakes `cx` when the request may count as waiting.
+    pub fn note_pending(&mut self, cx: &mut Context<'_>) {
+        if let Phase::Active(time) = self.phase {
+            self.phase = Phase::Pending(Box::pin(sleep(time)));
+        }
+        if let Phase::Pending(timer) = &mut self.phase
+            && timer.poll_unpin(cx).is_ready()
+        {
+            self.phase = Phase::Waiting;
+            self.ticket.load.waiting.fetch_add(1, Relaxed);
+            self.ticket.load.announcer.wake();
+        }
+    }
+}
+
 impl Drop for OpenRequest {
     fn drop(&mut self) {
+        if matches!(self.phase, Phase::Waiting) {
+            self.ticket.load.waiting.fetch_sub(1, Relaxed);
+            self.ticket.load.announcer.wake();
+        }
         if self.ticket.open.fetch_sub(1, Relaxed) == 1 {
             self.ticket.changed.notify_one();
         }

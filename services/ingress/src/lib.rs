@@ -22,6 +22,7 @@
 //! - `descriptors`: [`Descriptors`] checks the limit on open files
 //! - `headers`: the options of a call, from a client's headers
 //! - `replicas`: claims, restricted methods and exact values for the services of replicated data
+//! - `http2`: raises the limit of an HTTP/2 connection by its streams and long polls
 //! - [`admission`]: the limits on the connections and requests of an HTTP port
 //! - `linger`: closes a connection so that a client that is still sending gets the last response
 //! - [`open_ended`]: ends long polls and endless streams early in a drain
@@ -40,6 +41,7 @@ pub mod failures;
 pub mod fuzzing;
 #[doc(hidden)]
 pub mod headers;
+mod http2;
 mod linger;
 pub mod open_ended;
 #[doc(hidden)]

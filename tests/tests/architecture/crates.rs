@@ -237,6 +237,7 @@ const INGRESS: Crate = Crate {
         "shares",
         "budget",
         "descriptors",
+        "http2",
         "admission",
         "linger",
         "open_ended",

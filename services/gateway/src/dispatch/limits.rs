@@ -26,7 +26,8 @@ pub struct Limits {
     /// Maximum WebSockets, in addition to `connections`. Further upgrades are rejected. Default: 4096.
     pub websockets: usize,
     /// Maximum concurrent requests per HTTP/2 connection, and calls per qtalk session. Further requests wait
-    /// while others finish, and further calls are rejected. Default: 256.
+    /// while others finish, and further calls are rejected. Default: 256, apart from streams and long polls in HTTP/2.
+    /// Any other value counts those too.
     pub requests_per_connection: u32,
     /// Maximum unary calls in flight. Further calls are rejected, except for another eighth from methods that
     /// have few calls in flight. Default: 16,384.

@@ -189,7 +189,8 @@ async fn serve_http(
     let ticket = &state.admission.ticket;
     let hurry = shared.drain_started.child_token();
     let stream = Linger::new(stream, shared.limits.body_time, hurry.clone(), reservation);
-    let stream = TokioIo::new(stream.holding(Arc::clone(ticket)));
+    let stream = stream.holding(Arc::clone(ticket));
+    let stream = TokioIo::new(ticket.announce_on(stream, state.admission.account.clone()));
     let mut evicted = pin!(ticket.evicted().fuse());
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let mut draining = pin!(hurry.cancelled());
@@ -287,7 +288,7 @@ fn builder(spawner: Spawner, router: &Router) -> Builder<Spawner> {
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_EVERY)
-        .max_concurrent_streams(router.gate.http2_streams())
+        .max_concurrent_streams(router.gate.fixed_http2_streams())
         .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
     builder
 }
@@ -298,11 +299,11 @@ impl ConnectionState {
         let is_http2 = request.version() >= Version::HTTP_2;
         self.was_used.store(true, Relaxed);
         self.is_http1.store(!is_http2, Relaxed);
-        let open = ticket.begin_request(is_http2);
+        let mut open = ticket.begin_request(&request);
         let reserved = self.reserve(&request);
         let refusal = match &reserved {
             Err(why) => Some(Status::from(*why)),
-            Ok(_) if ticket.is_admitted() || self.router.is_health_check(&request) => None,
+            Ok(_) if ticket.has_room() || self.router.is_health_check(&request) => None,
             Ok(_) => Box::pin(ticket.admit()).await.err().map(|why| Status::overloaded(why.detail())),
         };
         // A connection without a place or without memory is of no further use.
@@ -311,7 +312,7 @@ impl ConnectionState {
             None => self.router.route(&self.peer, self.downstream.as_ref(), request),
             Some(status) => Router::shed(status, request).boxed(),
         };
-        let mut response = response.await;
+        let mut response = open.responding(response).await;
         if must_close {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }

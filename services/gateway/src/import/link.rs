@@ -62,6 +62,8 @@ pub(super) struct Link {
     /// The value of the header `authorization`, which is marked as sensitive.
     authorization: ArcSwapOption<HeaderValue>,
     calls: Pool,
+    /// The connection for unary calls while `calls` is full, as it can be with streams.
+    spare: Pool,
     /// The connection for health checks. It is separate, so that a check never waits for a free stream.
     checks: Pool,
     /// Held by the service that runs the health checks for all.
@@ -86,6 +88,7 @@ impl Link {
             token_file,
             authorization: ArcSwapOption::empty(),
             calls: Pool::default(),
+            spare: Pool::of_one_connection(),
             checks: Pool::default(),
             checker: Mutex::default(),
             is_healthy: watch::Sender::new(false),
@@ -153,6 +156,18 @@ impl Link {
         self.reserve_in(&self.calls).await
     }
 
+    /// Like [`reserve`](Self::reserve), for a call without streams.
+    pub(super) async fn reserve_unary(&self) -> Result<Slot, Failure> {
+        if !self.calls.is_full(&self.dialer) {
+            return self.reserve().await;
+        }
+        tokio::select! {
+            biased;
+            reserved = self.reserve() => reserved,
+            Ok(slot) = Box::pin(self.spare.reserve(&self.dialer)) => Ok(slot),
+        }
+    }
+
     /// Sends a request, and waits for the headers of the reply.
     ///
     /// # Errors
@@ -170,6 +185,7 @@ impl Link {
     /// Makes the next call reconnect. Calls in flight keep their connection.
     pub(super) fn disconnect(&self) {
         self.calls.clear();
+        self.spare.clear();
         self.checks.clear();
     }
 

@@ -24,6 +24,7 @@ pub(super) struct Pool {
     /// Orders the calls that found no free stream. Only the holder opens a connection or awaits `vacancy`.
     queue: tokio::sync::Mutex<()>,
     vacancy: Arc<Notify>,
+    has_one_connection: bool,
 }
 
 /// An error from reserving a stream.
@@ -38,6 +39,17 @@ pub(super) enum ReserveError {
 }
 
 impl Pool {
+    pub(super) fn of_one_connection() -> Self {
+        Self { has_one_connection: true, ..Self::default() }
+    }
+
+    /// Whether a call would have to wait for the end of another.
+    pub(super) fn is_full(&self, dialer: &Dialer) -> bool {
+        let is_full = |entry: &Option<Arc<Connection>>| entry.as_ref().is_some_and(|open| open.is_full());
+        let connections = self.connections.lock();
+        connections.len() >= self.connections_max(dialer) && connections.iter().all(is_full)
+    }
+
     /// Reserves a stream, and opens a connection if necessary. Cancel safe.
     pub(super) async fn reserve(&self, dialer: &Dialer) -> Result<Slot, ReserveError> {
         if let Some(slot) = self.try_reserve() {
@@ -92,9 +104,16 @@ impl Pool {
         }
     }
 
+    fn connections_max(&self, dialer: &Dialer) -> usize {
+        if self.has_one_connection {
+            return 1;
+        }
+        dialer.limiter.get().map_or(const { Limit::ImportConnections.default_max() }, Limiter::max)
+    }
+
     /// Finds a place for a connection, or adds one within the limit.
     fn vacant_index(&self, dialer: &Dialer) -> Option<usize> {
-        let max = dialer.limiter.get().map_or(const { Limit::ImportConnections.default_max() }, Limiter::max);
+        let max = self.connections_max(dialer);
         let mut connections = self.connections.lock();
         if connections.len() < max && connections.iter().all(Option::is_some) {
             connections.push(None);

@@ -74,35 +74,65 @@ async fn an_idle_connection_gives_way_and_busy_ones_do_not() {
     }
 }
 
+async fn connect_http2(mesh: &Mesh, proxy: &Proxy) -> http2::SendRequest<Body> {
+    let stream = TokioIo::new(connect(mesh, proxy));
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    mesh.node(CALLER).spawn(connection);
+    sender.send_request(request("GET", "/", 0)).await.unwrap();
+    sender
+}
+
+fn request(method: &str, path: &str, bytes: usize) -> http::Request<Body> {
+    let request = http::Request::builder().method(method).uri(format!("http://localhost{path}"));
+    request.body(Body::from(pattern(bytes))).unwrap()
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_full_http2_connection_is_reported_and_its_queued_requests_succeed() {
-    let (mesh, proxy) = limited(Limit::ForwardRequests, 2).await;
-    let stream = TokioIo::new(connect(&mesh, &proxy));
-    let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
-    let driver = mesh.node(CALLER).spawn(connection);
-    let request = |path: &str, bytes| {
-        let request = http::Request::post(format!("http://localhost{path}"));
-        let request = request.body(Body::from(pattern(bytes))).unwrap();
-        let mut sender = sender.clone();
-        async move { sender.send_request(request).await }
-    };
-    request("/", 0).await.unwrap();
-    for response in join_all((0..8).map(|_| request("/slow", LONG))).await {
-        assert_eq!(response.unwrap().status(), 200);
+    for bytes in [0, LONG] {
+        let (mesh, proxy) = limited(Limit::ForwardRequests, 2).await;
+        let mut sender = connect_http2(&mesh, &proxy).await;
+        let start = Instant::now();
+        for response in join_all((0..8).map(|_| sender.send_request(request("POST", "/slow", bytes)))).await {
+            assert_eq!(response.unwrap().status(), 200);
+        }
+        assert!(start.elapsed() >= 24 * SECOND, "the batch must run two at a time");
+        assert!(times_reached(&mesh, Limit::ForwardRequests) > 0);
+        drop(sender);
+        finish(mesh).await;
     }
-    sleep(12 * SECOND).await;
-    let reached = times_reached(&mesh, Limit::ForwardRequests);
-    let first_feed = request("/feed", 0).await.unwrap();
-    soon(request("/", 0)).await.unwrap();
-    let mut second_feed = request("/feed", 0).await.unwrap();
-    let mut queued = Box::pin(request("/", 0));
-    timeout(30 * SECOND, &mut queued).await.expect_err("the client waits for a free stream");
-    assert!(times_reached(&mesh, Limit::ForwardRequests) > reached);
-    drop(first_feed);
-    assert_eq!(soon(queued).await.unwrap().status(), 200);
-    timeout(30 * SECOND, next_data(second_feed.body_mut())).await.expect_err("the stream continues");
-    drop((second_feed, sender));
-    driver.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_and_long_polls_leave_room_on_their_http2_connection() {
+    let (mesh, proxy) = limited(Limit::ForwardRequests, 2).await;
+    let mut sender = connect_http2(&mesh, &proxy).await;
+    let start = Instant::now();
+    let mut feeds = join_all((0..4).map(|_| sender.send_request(request("POST", "/feed", 0)))).await;
+    let polls: Vec<_> = (0..4).map(|_| sender.send_request(request("GET", "/poll", 0))).collect();
+    assert_eq!(sender.send_request(request("POST", "/", 0)).await.unwrap().status(), 200);
+    assert!(start.elapsed() < 3 * SECOND);
+    let feed = feeds[0].as_mut().unwrap().body_mut();
+    timeout(30 * SECOND, next_data(feed)).await.expect_err("the stream continues");
+
+    drop((feeds, polls));
+    sleep(SECOND).await;
+    let start = Instant::now();
+    join_all((0..3).map(|_| sender.send_request(request("POST", "/slow", 0)))).await;
+    assert_eq!(start.elapsed().as_secs(), 12, "the limit must be back at two");
+    drop(sender);
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_http2_connection_refuses_at_its_limit_of_waiting_requests() {
+    let (mesh, proxy) = limited(Limit::Http2Waiting, 1).await;
+    let mut sender = connect_http2(&mesh, &proxy).await;
+    let feed = sender.send_request(request("GET", "/feed", 0)).await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(soon(sender.send_request(request("GET", "/feed", 0))).await.unwrap().status(), 503);
+    assert_eq!(times_reached(&mesh, Limit::Http2Waiting), 1);
+    drop((feed, sender));
     finish(mesh).await;
 }
 

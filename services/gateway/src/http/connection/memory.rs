@@ -21,7 +21,7 @@ const HEADER_OVERHEAD_BYTES: usize = 96;
 pub(super) struct Charged {
     body: Body,
     account: Account,
-    _request: OpenRequest,
+    request: OpenRequest,
 }
 
 /// Estimates the memory of a request without its body.
@@ -42,7 +42,7 @@ pub(super) fn charge(
     request: OpenRequest,
 ) -> Response<Charged> {
     let account = response.extensions_mut().remove().unwrap_or_else(|| connection.clone());
-    response.map(|body| Charged { body, account, _request: request })
+    response.map(|body| Charged { body, account, request })
 }
 
 // === impl Charged ===
@@ -55,10 +55,14 @@ impl http_body::Body for Charged {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let Self { body, account, .. } = &mut *self;
+        let Self { body, account, request } = &mut *self;
         let hold =
             |data: Bytes| if data.len() > UNCHARGED_DATA_BYTES_MAX { account.hold(data) } else { data };
-        Pin::new(body).poll_frame(cx).map_ok(|frame| frame.map_data(hold))
+        let polled = Pin::new(body).poll_frame(cx);
+        if polled.is_pending() {
+            request.note_pending(cx);
+        }
+        polled.map_ok(|frame| frame.map_data(hold))
     }
 
     fn is_end_stream(&self) -> bool {
