@@ -7,7 +7,7 @@ import select
 import socket
 import ssl
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.quic.configuration import QuicConfiguration
@@ -197,16 +197,17 @@ def nats(connection: socket.socket, commands: bytes, replies: int = 0) -> bytes:
 
 
 @contextlib.contextmanager
-def quic_streams(port: int, protocol: str, data: bytes, clients: int, streams: int, gap: bool = False) -> Iterator[None]:
+def quic_streams(port: int, protocol: str, data: bytes, clients: int, streams: int, gap: bool = False) -> Iterator[Callable[[], bytes]]:
     """Each client sends `data` on several streams, and finishes none. Enters once the node has taken or rejected it all.
 
-    With `gap`, the first byte of each stream is never sent, so the node cannot read the rest.
+    With `gap`, the first byte of each stream is never sent, so the node cannot read the rest. Yields a function that reads the last stream.
     """
     # The port of qtalk makes up its certificate.
     settings = QuicConfiguration(alpn_protocols=[protocol], server_name="localhost", verify_mode=ssl.CERT_NONE)
 
     # A writer finishes its stream when it is collected.
     writers: list[asyncio.StreamWriter] = []
+    readers: list[asyncio.StreamReader] = []
 
     async def start(held: contextlib.ExitStack) -> None:
         quic = QuicConnection(configuration=settings)
@@ -216,7 +217,8 @@ def quic_streams(port: int, protocol: str, data: bytes, clients: int, streams: i
         client.connect(("127.0.0.1", port))
         await client.wait_connected()
         for _ in range(streams):
-            _, writer = await client.create_stream()
+            reader, writer = await client.create_stream()
+            readers.append(reader)
             writers.append(writer)
             writer.write(data)
             if gap:
@@ -228,4 +230,4 @@ def quic_streams(port: int, protocol: str, data: bytes, clients: int, streams: i
     with asyncio.Runner() as runner, contextlib.ExitStack() as held:
         for _ in range(clients):
             runner.run(asyncio.wait_for(start(held), PATIENCE))
-        yield
+        yield lambda: runner.run(asyncio.wait_for(readers[-1].read(), PATIENCE))

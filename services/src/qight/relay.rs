@@ -6,18 +6,18 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use qmesh::{
     Caller, Decision, NodeRef,
-    limit::Limit,
+    limit::{Limit, Limiter},
     outside::{QuicArrival, QuicStream, QuicVisitor},
 };
 use qmesh_ingress::{
     Disclosure,
     budget::{Account, Budget, Buffer},
 };
-use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until, timeout};
 
 use crate::{
     mailbox::{Acting, Delivery, MailboxError, Mailboxes, PAYLOAD_BYTES_MAX, Receive, SERVICE},
@@ -35,6 +35,8 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for a command, including its reply. After it, the stream is closed.
 const COMMAND_MAX: Duration = Duration::from_secs(60);
+/// Time without a free place after which a limit on commands that the operator has set refuses them.
+const COMMAND_PATIENCE: Duration = Duration::from_secs(1);
 /// Maximum size of a command before authentication, which is enough for a token. Larger commands are
 /// rejected.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
@@ -87,8 +89,18 @@ impl Relay {
         let mut checks = interval_at(Instant::now() + HANDSHAKE_MAX, CHECK_EVERY);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let limiter = self.node.limiter(Limit::QightCommands);
+        let mut last_started_at = Instant::now();
         loop {
             let is_full = commands.len() == limiter.max();
+            // The default only bounds memory: a batch on a slow link has to wait.
+            let takes_streams = !is_full || limiter.setting().is_some();
+            let refuses_at = last_started_at + COMMAND_PATIENCE;
+            let next_stream = async {
+                if is_full {
+                    sleep_until(refuses_at).await;
+                }
+                client.connection.accept().await
+            };
             let next_finished = async {
                 let waiting_bytes = if is_full { WAITING_COMMANDS_BYTES } else { 0 };
                 client.address_account.while_blocked(waiting_bytes, commands.next()).await.transpose()
@@ -108,8 +120,10 @@ impl Relay {
                         limiter.report();
                     }
                 }
-                stream = client.connection.accept(), if !is_full => match stream {
+                stream = next_stream, if takes_streams => match stream {
+                    Some(stream) if is_full => refuse(stream, &limiter),
                     Some(stream) => {
+                        last_started_at = Instant::now();
                         commands.push(timeout(COMMAND_MAX, Box::pin(self.handle_command(&client, stream))));
                     }
                     None => break,
@@ -213,6 +227,13 @@ impl Relay {
             .await
             .map_err(|why| why.to_string())
     }
+}
+
+/// Refuses a command without reading it.
+fn refuse(mut stream: QuicStream, limiter: &Limiter) {
+    let reply = format!("ERROR: {}\n", limiter.refuse().detail());
+    // A client that does not read gets only the end of the stream.
+    let _unread = stream.write(reply.as_bytes()).now_or_never();
 }
 
 /// Reads a command of at most `limit` bytes. The error is the message for the client.
