@@ -361,6 +361,11 @@ impl NodeBuilder {
         self.config.validate()?;
         let identity = self.identity.take().ok_or_else(|| StartError::NoIdentity(self.name.clone()))?;
         let root = self.data_dir.take().or_else(|| identity.data_dir().map(PathBuf::from));
+        if !self.may_number_name
+            && let Some(root) = &root
+        {
+            DataDir::wait_for_predecessor(root, &self.name).await;
+        }
         let ClaimedName { credentials, data_dir } = self.claim_name(&identity, root.as_deref())?;
         let now = self.clock.now_ms();
         let (incarnation, data_dir) = DataDir::begin(data_dir, now).await?;

@@ -5,12 +5,21 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use qmesh_transport::{
     Address,
     files::{self, Access},
 };
+use tokio::time::{Instant, sleep};
+
+/// The file that a node locks while it shuts down.
+const STOPPING_FILE: &str = "stopping";
+/// How long a node waits for the shutdown of its predecessor: a default drain, and the steps after it.
+const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The interval at which it checks, and the time that it then leaves the predecessor's process to exit.
+const PREDECESSOR_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// A node's own directory, locked while the node runs.
 #[derive(Debug)]
@@ -63,6 +72,28 @@ impl DataDir {
             }
             Err(fs::TryLockError::Error(source)) => Err(DataDirError::Io { path, source }),
         }
+    }
+
+    /// Waits for a limited time while the node `name` shuts down.
+    pub(crate) async fn wait_for_predecessor(root: &Path, name: &str) {
+        // Without the file, no node is stopping. `open` reports an unusable directory.
+        let Ok(file) = File::open(root.join("nodes").join(name).join(STOPPING_FILE)) else { return };
+        let is_stopping = || matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock));
+        if !is_stopping() {
+            return;
+        }
+        tracing::info!(target: "qmesh::runtime", "waiting for the shutdown of the previous node `{name}`");
+        let deadline = Instant::now() + PREDECESSOR_WAIT_MAX;
+        while is_stopping() && Instant::now() < deadline {
+            sleep(PREDECESSOR_CHECK_EVERY).await;
+        }
+        sleep(PREDECESSOR_CHECK_EVERY).await;
+    }
+
+    /// Makes a successor wait until the result is dropped. If that fails, a successor finds the name in use.
+    pub(crate) fn mark_stopping(&self) -> Option<File> {
+        let file = files::open_or_create(&self.folder.join(STOPPING_FILE), Access::Default).ok()?;
+        file.try_lock().is_ok().then_some(file)
     }
 
     /// The node's own directory.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::{
     call::{Cancel, Failure, Reason},
     events::{self, MeshEvent},
-    node::NodeInner,
+    node::{NodeInner, data_dir::DataDir},
     report::findings::count,
     service::Endpoint,
     task::join_all,
@@ -113,6 +113,7 @@ impl NodeInner {
         if *has_shut_down {
             return;
         }
+        let _stopping = self.parts.data_dir.as_ref().and_then(DataDir::mark_stopping);
         tokio::select! {
             biased;
             // The runtime has shut down, so nothing can finish.

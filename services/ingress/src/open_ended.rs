@@ -1,7 +1,7 @@
 //! Ends the streams of other programs early in a drain, if there is evidence that they are endless.
 //!
 //! A handler ends its own endless streams. A port or an import cannot ask whether a stream is endless, so it judges by
-//! its age and its traffic. It fails the stream, which therefore never looks complete.
+//! its age, its traffic, and whether its client may repeat it. It fails the stream, which therefore never looks complete.
 
 use std::{sync::Arc, task::Poll, time::Duration};
 
@@ -14,6 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 /// The default time in which an endless stream may end by itself.
 const ENDLESS_GRACE: Duration = Duration::from_secs(1);
+/// Each item in a drain adds this to the grace of a repeatable stream. A result in parts, such as a language model's
+/// answer, thus finishes if it has ten items per second.
+const GRACE_PER_ITEM: Duration = Duration::from_millis(100);
 /// An exchange counts as endless if it is older than this and than the drain timeout when the drain begins.
 const ENDLESS_AGE_MIN: Duration = Duration::from_secs(25);
 /// Streams that have averaged this many bytes per second are a transfer. An uploaded item counts as at least that many.
@@ -32,6 +35,7 @@ pub struct OpenEnded {
     node: NodeRef,
     stop: Option<CancellationToken>,
     opened_at: Instant,
+    is_repeatable: bool,
     traffic: Arc<Mutex<Traffic>>,
     cut: CancellationToken,
 }
@@ -39,6 +43,8 @@ pub struct OpenEnded {
 #[derive(Clone, Copy, Debug, Default)]
 struct Traffic {
     bytes: u64,
+    /// The time that the items of the response have earned.
+    extension: Duration,
     has_waited_for_reader: bool,
 }
 
@@ -46,7 +52,7 @@ struct Traffic {
 pub async fn long_poll_due(node: &NodeRef) -> Failure {
     let opened_at = Instant::now();
     node.draining().await;
-    sleep(grace(node, opened_at)).await;
+    sleep(grace(node, opened_at).unwrap_or(Duration::MAX)).await;
     failure()
 }
 
@@ -57,16 +63,25 @@ pub async fn endless_due(node: NodeRef) -> Failure {
     failure()
 }
 
-/// Fails a stream when [`endless_due`] resolves. This is for server-sent events that answer a GET, whose client then reconnects.
+/// Fails a [repeatable](OpenEnded::repeatable) stream in a drain, even if it is a transfer.
+/// This is for server-sent events that answer a GET, whose client then reconnects.
 #[must_use]
 pub fn subscription<T: Send + 'static>(
     node: NodeRef,
     mut events: impl Stream<Item = Result<T, Failure>> + Send + Unpin + 'static,
 ) -> Receiver<T> {
-    let mut due = endless_due(node).boxed();
-    Receiver::from_stream(stream::poll_fn(move |cx| match due.poll_unpin(cx) {
-        Poll::Ready(failure) => Poll::Ready(Some(Err(failure))),
-        Poll::Pending => events.poll_next_unpin(cx),
+    let streams = OpenEnded::new(node).repeatable();
+    let traffic = Arc::clone(&streams.traffic);
+    let mut due = async move { streams.grace_ended().await }.boxed();
+    Receiver::from_stream(stream::poll_fn(move |cx| {
+        if due.poll_unpin(cx).is_ready() {
+            return Poll::Ready(Some(Err(failure())));
+        }
+        let polled = events.poll_next_unpin(cx);
+        if polled.is_ready() {
+            traffic.lock().extension += GRACE_PER_ITEM;
+        }
+        polled
     }))
 }
 
@@ -78,6 +93,7 @@ impl OpenEnded {
             node,
             stop: None,
             opened_at: Instant::now(),
+            is_repeatable: false,
             traffic: Arc::default(),
             cut: CancellationToken::new(),
         }
@@ -87,6 +103,12 @@ impl OpenEnded {
     #[must_use]
     pub fn or_after(self, stop: CancellationToken) -> Self {
         Self { stop: Some(stop), ..self }
+    }
+
+    /// Declares that the call has no effect. A drain then fails it at any age, unless it delivers ten items per second.
+    #[must_use]
+    pub fn repeatable(self) -> Self {
+        Self { is_repeatable: true, ..self }
     }
 
     /// Wraps the caller's stream. It fails only together with the response's stream.
@@ -141,7 +163,9 @@ impl OpenEnded {
             };
             if let Some(Ok(item)) = &next {
                 yielded_at = Some(Instant::now());
-                traffic.lock().bytes += size(item) as u64;
+                let mut traffic = traffic.lock();
+                traffic.bytes += size(item) as u64;
+                traffic.extension += GRACE_PER_ITEM;
             }
             Poll::Ready(next)
         }))
@@ -149,8 +173,7 @@ impl OpenEnded {
 
     fn due(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.stop.clone().unwrap_or_default().run_until_cancelled(self.node.draining()).await;
-            sleep(grace(&self.node, self.opened_at)).await;
+            self.grace_ended().await;
             while self.is_transfer() {
                 sleep(JUDGE_EVERY).await;
             }
@@ -158,16 +181,32 @@ impl OpenEnded {
         })
     }
 
+    async fn grace_ended(&self) {
+        self.stop.clone().unwrap_or_default().run_until_cancelled(self.node.draining()).await;
+        let fixed = grace(&self.node, self.opened_at);
+        if fixed.is_some() || !self.is_repeatable {
+            return sleep(fixed.unwrap_or(Duration::MAX)).await;
+        }
+        self.traffic.lock().extension = ENDLESS_GRACE;
+        loop {
+            let extension = std::mem::take(&mut self.traffic.lock().extension);
+            if extension.is_zero() {
+                return;
+            }
+            sleep(extension).await;
+        }
+    }
+
     fn is_transfer(&self) -> bool {
-        let Traffic { bytes, has_waited_for_reader } = *self.traffic.lock();
+        let Traffic { bytes, has_waited_for_reader, .. } = *self.traffic.lock();
         has_waited_for_reader || bytes / self.opened_at.elapsed().as_secs().max(1) >= TRANSFER_RATE_MIN
     }
 }
 
-/// The time that an exchange gets from a drain that begins now.
-fn grace(node: &NodeRef, opened_at: Instant) -> Duration {
+/// The time that an exchange gets from a drain that begins now, if a setting or its age decides that.
+fn grace(node: &NodeRef, opened_at: Instant) -> Option<Duration> {
     let is_endless = opened_at.elapsed() > node.time_to_stop().max(ENDLESS_AGE_MIN);
-    node.stream_grace().or_else(|| is_endless.then_some(ENDLESS_GRACE)).unwrap_or(Duration::MAX)
+    node.stream_grace().or_else(|| is_endless.then_some(ENDLESS_GRACE))
 }
 
 fn failure() -> Failure {

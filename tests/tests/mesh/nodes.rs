@@ -85,6 +85,19 @@ async fn a_stopped_node_frees_its_address_although_its_clients_still_exist() {
 }
 
 #[tokio::test]
+async fn a_node_waits_for_the_shutdown_of_its_predecessor() {
+    let directory = tempfile::tempdir().unwrap();
+    let start = || Box::pin(Node::builder("twin").identity(Identity::dev(directory.path()).unwrap()).start());
+    let first = start().await.unwrap();
+    let ((), second) = tokio::join!(first.shutdown(), async {
+        qmesh::NodeRef::from(&first).draining().await;
+        start().await.unwrap()
+    });
+    assert_eq!(second.id(), first.id());
+    second.shutdown().await;
+}
+
+#[tokio::test]
 async fn two_nodes_with_one_data_directory_and_name_are_refused_with_a_reason() {
     let directory = tempfile::tempdir().unwrap();
     let builder = |name: &str| {

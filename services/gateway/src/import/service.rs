@@ -194,6 +194,16 @@ impl Download {
     }
 }
 
+/// gRPC cannot ask a server to end a stream, so only its contract can allow an early end.
+fn open_ended(cx: &Context, method: &MethodDescriptor) -> OpenEnded {
+    let streams = OpenEnded::new(cx.node_ref());
+    if method.is_client_streaming() || description::may_have_side_effects(method) {
+        streams
+    } else {
+        streams.repeatable()
+    }
+}
+
 /// Converts the caller's arguments or upload to a stream of Protobuf messages.
 fn messages(call: RawCall, request_converter: Converter) -> Result<Receiver<Bytes>, Failure> {
     Ok(match call.upload {
@@ -240,7 +250,8 @@ impl RawService for ImportedService {
     async fn call(&self, cx: &Context, mut call: RawCall) -> Result<RawAnswer, RawError> {
         let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
         let has_download = descriptor.is_server_streaming();
-        let slot = self.link.reserve().await?;
+        let has_streams = has_download || descriptor.is_client_streaming();
+        let slot = if has_streams { self.link.reserve().await? } else { self.link.reserve_unary().await? };
         // Send no deadline if the response is a stream: the mesh deadline covers only the start of the
         // response, but a gRPC deadline would also cover all its items.
         let headers = headers::for_request(cx, &call, cx.remaining().filter(|_| !has_download))?;
@@ -248,7 +259,7 @@ impl RawService for ImportedService {
         // answer.
         let holder = ("import", cx.original_caller().name());
         let account = self.link.budget(|| cx.node_ref()).account(holder).lasting();
-        let streams = has_download.then(|| OpenEnded::new(cx.node_ref()));
+        let streams = has_download.then(|| open_ended(cx, descriptor));
         if let Some(streams) = &streams {
             call.upload = call.upload.map(|items| streams.upload(items));
         }

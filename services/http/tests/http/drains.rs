@@ -24,8 +24,8 @@ struct Case {
     uploads: usize,
     head_after: Duration,
     content_type: &'static str,
-    /// One for each second.
     items: usize,
+    item_every: Duration,
     item_bytes: usize,
     /// The seconds of the drain after which it fails. `None` if it completes.
     fails_after: Option<u64>,
@@ -37,18 +37,19 @@ const FINITE: Case = Case {
     head_after: Duration::ZERO,
     content_type: GRPC,
     items: 20,
+    item_every: SECOND,
     item_bytes: 10,
     fails_after: None,
 };
 const ENDLESS: Case = Case { items: usize::MAX, fails_after: Some(1), ..FINITE };
 const SLOW: Case = Case { head_after: Duration::from_secs(15), items: 0, ..FINITE };
 
-fn paced(items: usize, bytes: usize) -> Body {
+fn paced(items: usize, bytes: usize, every: Duration) -> Body {
     if items == 0 {
         return Body::empty();
     }
     Body::from_stream(stream::iter(0..items).then(move |_| async move {
-        sleep(SECOND).await;
+        sleep(every).await;
         Ok::<_, Failure>(pattern(bytes))
     }))
 }
@@ -63,13 +64,14 @@ async fn drain_with(node: usize, age: Duration, cases: &[Case]) -> u64 {
         let mut exchanges = Vec::new();
         for case in cases {
             let request = Request::builder().method(case.method).uri("http://web.mesh/");
-            let request = request.header("qmesh-timeout-ms", "120000").body(paced(case.uploads, 8192));
+            let request =
+                request.header("qmesh-timeout-ms", "120000").body(paced(case.uploads, 8192, SECOND));
             let response = sender.send_request(request.unwrap());
             let (request, respond) = script.accept().await;
             let serving = async move {
                 sleep(case.head_after).await;
                 let head = Response::builder().header("content-type", case.content_type);
-                drop(respond.send(head.body(paced(case.items, case.item_bytes)).unwrap()));
+                drop(respond.send(head.body(paced(case.items, case.item_bytes, case.item_every)).unwrap()));
                 drop(request.into_body().collect().await);
             };
             let receiving = async move {
@@ -108,7 +110,8 @@ async fn endless_streams_fail_after_their_grace_period() {
 
 #[tokio::test(start_paused = true)]
 async fn finite_streams_downloads_uploads_and_ordinary_requests_finish() {
-    let young = [FINITE, Case { content_type: EVENTS, ..FINITE }, Case { method: "GET", ..SLOW }];
+    let answer = Case { method: "GET", content_type: EVENTS, items: 200, item_every: SECOND / 10, ..FINITE };
+    let young = [FINITE, answer, Case { content_type: EVENTS, ..FINITE }, Case { method: "GET", ..SLOW }];
     let long = Case { items: 45, ..FINITE };
     let old = [
         Case { method: "GET", content_type: "text/csv", ..long },
