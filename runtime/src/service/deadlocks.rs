@@ -5,7 +5,8 @@
 //! call starts a `search` for the handlers that wait for it. If those block its queue, the call fails. A
 //! `&self` call that only waits for its turn behind a `&mut self` call or a job overtakes that instead.
 //!
-//! Only a cycle of entities fails at once. Any other gets a grace period, and then fails like a timeout.
+//! Only a cycle of entities fails at once. Any other fails like a timeout: after a grace period if the call waits for
+//! its own ancestor, and otherwise just before its deadline, because another handler's timer can still let it succeed.
 
 pub(super) mod graph;
 pub(super) mod permits;
@@ -131,7 +132,7 @@ async fn resolve(host: Arc<dyn Host>, wait: Arc<Wait>, stage: Stage) -> Option<S
     let edges = if stage == Stage::LastChance { Edges::All } else { Edges::Awaited };
     // Overtaking loses nothing, so a possible cycle is reason enough.
     let followed = if wait.can_overtake() { Edges::All } else { edges };
-    let Path { names, has_only_entities } =
+    let Path { names, has_only_entities, is_reentrant } =
         search::find(&host, wait.caller(), Target::State(wait.called as u64), followed).await?;
     let queue = wait.queue.upgrade().filter(|_| wait.is_queued() && wait.blocker().is_some())?;
     if wait.can_overtake() {
@@ -143,6 +144,8 @@ async fn resolve(host: Arc<dyn Host>, wait: Arc<Wait>, stage: Stage) -> Option<S
     }
     let reason = if has_only_entities && wait.key.is_some() {
         Reason::TooManyHops
+    } else if !is_reentrant && stage != Stage::LastChance {
+        return None;
     } else if stage == Stage::Stalled {
         return Some((search::grace_end(wait.deadline), Stage::GraceEnded, Arc::downgrade(&wait)));
     } else {

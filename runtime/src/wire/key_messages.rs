@@ -124,4 +124,7 @@ pub(crate) struct WaitingCall {
     /// Whether that handler may end without waiting for the call.
     #[prost(bool, tag = "6")]
     pub(crate) is_detachable: bool,
+    /// Whether the call has left its queue.
+    #[prost(bool, tag = "7")]
+    pub(crate) has_started: bool,
 }

@@ -1,4 +1,4 @@
-//! Nested calls that wait for each other either complete, or fail with their cycle long before their deadline.
+//! Nested calls that wait for each other either complete, or fail with their cycle before their deadline.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ impl Kind {
         self.follow(cx.node_ref(), cx.dependency::<&'static str>()).await
     }
 
-    /// The time within which a cycle fails.
+    /// The time within which a re-entrant cycle fails.
     fn cycle_limit(self) -> Duration {
         secs(if self == Self::Entity { 1 } else { 3 })
     }
@@ -140,7 +140,9 @@ async fn a_cycle_with_a_write_fails_and_is_named() {
     for kind in KINDS {
         let mesh = kind.start(None).await;
         for paths in [&["Aba"][..], &["abA"], &["ABA"], &["AB", "BA"], &["aB", "bA"]] {
-            let errors = kind.errors(&mesh, paths, kind.cycle_limit()).await;
+            // Until its deadline, a call between two crossing requests can still succeed.
+            let limit = if paths.len() > 1 && kind != Kind::Entity { secs(10) } else { kind.cycle_limit() };
+            let errors = kind.errors(&mesh, paths, limit).await;
             let is_named = |error: &String| error.contains("-> stop.a") && error.contains("-> stop.b");
             assert!(!errors.is_empty() && errors.iter().all(is_named), "{kind:?}, {paths:?}: {errors:?}");
         }
@@ -153,7 +155,7 @@ async fn a_service_leaves_a_cycle_by_its_own_timeout() {
     for kind in [Kind::Plain, Kind::Layered] {
         let mesh = kind.start(None).await;
         let node = qmesh::NodeRef::from(&mesh.node(1));
-        for (ms, has_timer) in [(300, false), (5000, false), (300, true), (2000, true)] {
+        for (ms, has_timer) in [(300, false), (5000, false), (300, true), (2000, true), (9000, true)] {
             let impatient = kind.client(&node, "a").try_read("b", ms, has_timer);
             let patient = kind.client(&node, "b").try_read("a", 10_000, false);
             assert_eq!(tokio::join!(impatient, patient), (Ok(false), Ok(true)), "{kind:?}, {ms} ms");

@@ -201,6 +201,7 @@ impl Wait {
             is_detachable: self.waiter.work == EntityWork::Detachable,
             awaits_all: self.is_exclusive || (self.is_queued() && self.blocker().is_some()),
             handler: self.waiter.handler,
+            has_started: self.has_started.load(Relaxed),
         }
     }
 

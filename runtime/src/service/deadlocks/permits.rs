@@ -132,8 +132,9 @@ impl Context {
             let permits = taken();
             queue.taken.store(permits as u64, Relaxed);
             if permits != usize::MAX
-                && let Some(Path { mut names, .. }) =
+                && let Some(Path { mut names, is_reentrant, .. }) =
                     search::find(host, own.clone(), Target::Permit(queue.id), edges).await
+                && (is_reentrant || edges == Edges::All)
             {
                 if edges == Edges::Awaited && !has_found_cycle {
                     grace_end = Some(search::grace_end(self.deadline()));

@@ -13,7 +13,7 @@ use crate::{
 
 /// How long a queue stalls before its nested calls search for a cycle.
 pub(super) const SEARCH_AFTER: Duration = Duration::from_millis(100);
-/// How long a cycle lasts at least, unless it has only entities. A handler may leave it by a timeout of its own.
+/// How long a re-entrant cycle lasts at least, unless it has only entities. A handler may leave it by a timeout of its own.
 const CYCLE_GRACE: Duration = Duration::from_secs(2);
 /// A call adds one part in this many of its remaining time to that, so that the earliest deadline ends the cycle.
 const GRACE_DIVISOR: u32 = 16;
@@ -47,6 +47,8 @@ pub(super) struct Path {
     pub(super) names: Vec<String>,
     /// Whether each of them waits for an entity, rather than for a service or a permit.
     pub(super) has_only_entities: bool,
+    /// Whether a handler that blocks the queued call has caused it, so that no further queue is part of the cycle.
+    pub(super) is_reentrant: bool,
 }
 
 /// When a call fails if the cycle that it has just found still exists.
@@ -87,7 +89,9 @@ async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target, edges:
     let mut seen = vec![(first.entity, first.handler)];
     // The id of a permit queue, once for each of its holders that was found.
     let mut held = Vec::new();
-    let mut steps = VecDeque::from([(first, Path { names: Vec::new(), has_only_entities: true })]);
+    let mut has_holding_ancestor = false;
+    let mut steps =
+        VecDeque::from([(first, Path { names: Vec::new(), has_only_entities: true, is_reentrant: true })]);
     while let Some((call, mut path)) = steps.pop_front() {
         if target == Target::State(call.entity) {
             return Some(path);
@@ -101,8 +105,9 @@ async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target, edges:
             held.push(permits.id);
             let is_stuck = held.iter().filter(|id| **id == permits.id).count() as u64 >= permits.taken;
             let is_target = target == Target::Permit(permits.id);
+            has_holding_ancestor |= is_target && path.is_reentrant;
             if is_stuck && is_target {
-                return Some(path);
+                return Some(Path { is_reentrant: has_holding_ancestor, ..path });
             }
             if is_stuck || is_target {
                 calls.extend(permits.calls);
@@ -120,7 +125,8 @@ async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target, edges:
             let id = (waiting.entity, waiting.handler);
             if is_followed(&waiting) && seen.len() < VISITS_MAX && !seen.contains(&id) {
                 seen.push(id);
-                steps.push_back((waiting, path.clone()));
+                let is_reentrant = path.is_reentrant && waiting.has_started;
+                steps.push_back((waiting, Path { is_reentrant, ..path.clone() }));
             }
         }
     }
