@@ -71,7 +71,7 @@
 //!   `memory` drive it.
 //! - `memory`: in-process sessions, with a state machine that simulates the network (`network`) and a task
 //!   that drives it (`shared`).
-//! - `backoff`, `files`: the delays between retries, and durable replacement of files, for all crates.
+//! - `backoff`, `files`, `panic`: retry delays, durable replacement of files, and panic messages, for all crates.
 //! - `text`: decodes UTF-8 and UTF-16, for PEM files and the CLI.
 //! - `fuzzing`: one fuzz target per decoder, compiled only for tests and fuzzers.
 
@@ -109,6 +109,7 @@ mod websocket;
 
 mod backoff;
 pub mod files;
+mod panic;
 mod text;
 
 #[cfg(any(test, feature = "__fuzzing"))]
@@ -122,7 +123,7 @@ mod golden;
 pub use self::announced::dial_announced;
 /// Exported for the runtime.
 #[doc(hidden)]
-pub use self::scheduler::{is_scheduled, schedule, yield_to_ready};
+pub use self::scheduler::{is_scheduled, run_watchdog, schedule, yield_to_ready};
 #[cfg(all(unix, feature = "stdio"))]
 pub use self::stdio::StdioEndpoint;
 /// Exported for the CLI.
@@ -151,6 +152,7 @@ pub use self::{
     listener::{Arrival, HandshakeError, Incoming, Listener},
     memory::{Link, MemoryConfig, MemoryEndpoint, MemoryNetwork},
     node_id::{NodeId, ParseNodeIdError},
+    panic::panic_message,
     process_exit::is_deserted,
     quic::{BufferDrops, CongestionControl, QuicConfig, QuicEndpoint},
     session::{CloseCode, Session, SessionClosed, SessionStats},

@@ -36,6 +36,7 @@ use tokio::{
 };
 
 use self::task::Task;
+pub use self::watchdog::run_watchdog;
 
 /// How long a runner polls I/O tasks before it lets the application's tasks on its worker run.
 const TIME_SLICE: Duration = Duration::from_micros(200);
@@ -79,6 +80,10 @@ struct Queue {
     /// The tasks that were polled since the watchdog's last check.
     polled: Vec<Arc<Task>>,
     is_watched: bool,
+    /// Each receives the message if the watchdog panics.
+    supervisors: Vec<oneshot::Sender<String>>,
+    #[cfg(test)]
+    breaks_watchdog: bool,
 }
 
 /// Runs `work` as an I/O task of the current runtime, and resolves when it is done. Dropping the future drops
@@ -131,7 +136,13 @@ impl Scheduler {
         let scheduler = Arc::new(Self { runtime, queue: Mutex::default() });
         all.retain(|one| one.strong_count() > 0);
         all.push(Arc::downgrade(&scheduler));
-        scheduler.queue.lock().is_watched = watchdog::start(Arc::downgrade(&scheduler));
+        if let Err(error) = watchdog::start(&scheduler) {
+            tracing::warn!(
+                target: "qmesh::transport",
+                %error,
+                "cannot start the watchdog thread, so a task that blocks its thread may stall sessions"
+            );
+        }
         Some(scheduler)
     }
 

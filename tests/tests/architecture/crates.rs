@@ -26,6 +26,7 @@ const TRANSPORT: Crate = Crate {
         // Shared utilities.
         "backoff",
         "files",
+        "panic",
         // Identities and addresses.
         "crypto",
         "text",

@@ -93,11 +93,15 @@ impl QuicDialer {
         let dialer = self.0.tls.dialer(protocol, expected);
         // The handshake stores the result of checking the peer's certificate in `verdict`.
         let HandshakeSetup { config: tls, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
-        let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| failed(error.to_string()))?);
+        let panic = crypto::CaughtPanic::default();
+        let mut config =
+            ClientConfig::new(crypto::client(tls, &panic).map_err(|error| failed(error.to_string()))?);
         config.transport_config(Arc::clone(&self.0.dialing)).token_store(Arc::new(quinn::NoneTokenStore));
         let connecting = self.0.endpoint.connect_with(config, socket, SERVER_NAME);
         let connecting = connecting.map_err(|error| failed(error.to_string()))?;
-        let connection = match timeout(self.0.config.handshake_timeout, establish(connecting)).await {
+        let established = timeout(self.0.config.handshake_timeout, establish(connecting)).await;
+        panic.resume();
+        let connection = match established {
             Ok(Ok(connection)) => connection,
             Ok(Err(error)) => return Err(reason::dial_error(&error, &verdict, address)),
             Err(_elapsed) => return Err(DialError::Unreachable(address.clone())),

@@ -243,7 +243,7 @@ fn endpoint_config(tls: &Tls, config: &QuicConfig) -> io::Result<EndpointConfig>
 
 fn server_config(tls: &Tls, config: &QuicConfig) -> io::Result<ServerConfig> {
     let acceptor = tls.acceptor(None).map_err(io::Error::other)?.config;
-    let acceptor = crypto::server(acceptor).map_err(io::Error::other)?;
+    let acceptor = crypto::server(acceptor, &crypto::CaughtPanic::default()).map_err(io::Error::other)?;
     let mut accepting = ServerConfig::with_crypto(acceptor);
     // Send no address validation tokens. They only save a round trip for peers that have to validate their
     // address, which we never require.

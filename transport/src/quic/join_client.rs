@@ -61,12 +61,15 @@ async fn request_from(
     let transport_error = |error: &dyn std::fmt::Display| failed(error.to_string());
     let JoinSetup { config: tls, verifier } =
         joining(invitation, key).map_err(|error| transport_error(&error))?;
-    let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| transport_error(&error))?);
+    let panic = crypto::CaughtPanic::default();
+    let mut config = ClientConfig::new(crypto::client(tls, &panic).map_err(|error| transport_error(&error))?);
     config.transport_config(QuicConfig::lan().dialing()).token_store(Arc::new(quinn::NoneTokenStore));
     let endpoint = endpoint().map_err(|error| transport_error(&error))?;
     let connecting =
         endpoint.connect_with(config, remote, SERVER_NAME).map_err(|error| transport_error(&error))?;
-    let connection = match timeout(QuicConfig::lan().handshake_timeout, establish(connecting)).await {
+    let established = timeout(QuicConfig::lan().handshake_timeout, establish(connecting)).await;
+    panic.resume();
+    let connection = match established {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return Err(reason::join_error(&error, verifier.verdict(), address)),
         Err(_elapsed) => return Err(DialError::Unreachable(address.clone())),

@@ -54,7 +54,8 @@ async fn handshake(
     let acceptor = socket.tls.acceptor(admission.as_ref());
     // The handshake stores the result of checking the peer's certificate in `verdict`.
     let HandshakeSetup { config: tls, verdict } = acceptor.map_err(|error| failed(error.to_string()))?;
-    let tls = crypto::server(tls).map_err(|error| failed(error.to_string()))?;
+    let panic = crypto::CaughtPanic::default();
+    let tls = crypto::server(tls, &panic).map_err(|error| failed(error.to_string()))?;
     let config = socket.accepting.as_ref().map(|base| {
         let mut config = base.clone();
         config.crypto = tls;
@@ -62,6 +63,7 @@ async fn handshake(
     });
     let config = config.ok_or_else(|| failed("this endpoint does not listen".to_owned()))?;
     let established = timeout(socket.config.handshake_timeout, establish(incoming, config)).await;
+    panic.resume();
     let connection = match established {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => return Err(reason::handshake_error(&error, &verdict, remote)),

@@ -69,13 +69,17 @@ impl QuicConnection {
         } else {
             crate::websocket::tls::client(authorities, protocol.as_bytes()).map(Arc::unwrap_or_clone)
         };
-        let crypto = super::crypto::client(tls.map_err(io::Error::other)?).map_err(io::Error::other)?;
+        let panic = super::crypto::CaughtPanic::default();
+        let crypto =
+            super::crypto::client(tls.map_err(io::Error::other)?, &panic).map_err(io::Error::other)?;
         let mut config = quinn::ClientConfig::new(crypto);
         config.transport_config(Arc::new(transport(streams)));
         let local =
             if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
         let endpoint = quinn::Endpoint::client(SocketAddr::new(local, 0))?;
-        Ok(Self(endpoint.connect_with(config, address, host).map_err(io::Error::other)?.await?))
+        let connected = endpoint.connect_with(config, address, host).map_err(io::Error::other)?.await;
+        panic.resume();
+        Ok(Self(connected?))
     }
 
     /// Opens a stream. The peer sees it when its first byte arrives.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, ServerConfig, TransportConfig};
 
 use super::{
-    crypto,
+    crypto::{self, CaughtPanic},
     outsider::{self, QuicConnection},
 };
 use crate::{
@@ -100,7 +100,7 @@ impl QuicPort {
 
     fn open(address: SocketAddr, settings: PortSettings, tls: PortTls) -> io::Result<Self> {
         Ok(Self {
-            endpoint: Endpoint::server(settings.setup(tls)?.config, address)?,
+            endpoint: Endpoint::server(settings.setup(tls, &CaughtPanic::default())?.config, address)?,
             settings: Arc::new(settings),
         })
     }
@@ -130,10 +130,10 @@ impl QuicPort {
 }
 
 impl PortSettings {
-    fn setup(&self, tls: PortTls) -> io::Result<HandshakeSetup<ServerConfig>> {
+    fn setup(&self, tls: PortTls, panic: &CaughtPanic) -> io::Result<HandshakeSetup<ServerConfig>> {
         // The handshake stores the result of checking the client's certificate in `verdict`.
         let HandshakeSetup { config, verdict } = tls.setup(Some(&self.protocol))?;
-        let mut config = ServerConfig::with_crypto(crypto::server(config).map_err(io::Error::other)?);
+        let mut config = ServerConfig::with_crypto(crypto::server(config, panic).map_err(io::Error::other)?);
         config.transport_config(Arc::clone(&self.transport)).max_incoming(INCOMING_MAX);
         Ok(HandshakeSetup { config, verdict })
     }
@@ -157,8 +157,11 @@ impl QuicArrival {
     /// # Errors
     /// The handshake failed.
     pub async fn connect(self, tls: PortTls) -> io::Result<QuicVisitor> {
-        let HandshakeSetup { config, verdict } = self.settings.setup(tls)?;
-        Ok(QuicVisitor::new(self.incoming.accept_with(Arc::new(config))?.await?, &verdict))
+        let panic = CaughtPanic::default();
+        let HandshakeSetup { config, verdict } = self.settings.setup(tls, &panic)?;
+        let connected = async { self.incoming.accept_with(Arc::new(config))?.await }.await;
+        panic.resume();
+        Ok(QuicVisitor::new(connected?, &verdict))
     }
 
     /// The address of the client.

@@ -149,3 +149,16 @@ fn a_yielded_task_continues_although_the_next_task_blocks_its_runner() {
         assert_eq!(runtime.block_on(blocker).unwrap(), Ok(()));
     }
 }
+
+#[test]
+fn a_panic_of_the_watchdog_reaches_all_supervisors_and_they_restart_it() {
+    runtime(2).block_on(async {
+        let scheduler = Scheduler::current().unwrap();
+        for _ in 0..2 {
+            let inject = async { scheduler.queue.lock().breaks_watchdog = true };
+            let all = futures_util::future::join3(run_watchdog(), run_watchdog(), inject);
+            let (first, second, ()) = tokio::time::timeout(STALLED, all).await.unwrap();
+            assert_eq!([first.unwrap(), second.unwrap()], ["injected by a test"; 2]);
+        }
+    });
+}

@@ -4,15 +4,18 @@
 //! the tasks that yielded on it. If they are all asleep, none of them polls for I/O or timers either.
 
 use std::{
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, Weak},
     task::Wake as _,
     thread,
     time::Duration,
 };
 
-use tokio::runtime::RuntimeMetrics;
+use tokio::{runtime::RuntimeMetrics, sync::oneshot};
 
 use super::{Scheduler, task::Task};
+use crate::panic_message;
 
 /// How often the watchdog checks for a blocked worker. Sessions continue after at most twice this time.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
@@ -25,17 +28,47 @@ struct Progress {
     busy: Duration,
 }
 
-/// Starts the thread, which exits after the scheduler's last task. Returns whether it has started.
-pub(super) fn start(scheduler: Weak<Scheduler>) -> bool {
-    let started = thread::Builder::new().name("qmesh-watchdog".to_owned()).spawn(move || watch(&scheduler));
-    if let Err(error) = &started {
-        tracing::warn!(
-            target: "qmesh::transport",
-            %error,
-            "cannot start the watchdog thread, so a task that blocks its thread may stall sessions"
-        );
+/// Starts the watchdog of the current runtime unless it is running, and returns the message of the panic that ends it.
+/// Dropping the future leaves the thread to the runtime's other I/O tasks.
+///
+/// # Errors
+/// The thread cannot start, or the runtime has a single thread.
+pub async fn run_watchdog() -> io::Result<String> {
+    let scheduler = Scheduler::current().ok_or(io::ErrorKind::Unsupported)?;
+    let (supervisor, panicked) = oneshot::channel();
+    {
+        let mut queue = scheduler.queue.lock();
+        queue.supervisors.retain(|earlier| !earlier.is_closed());
+        queue.supervisors.push(supervisor);
     }
-    started.is_ok()
+    start(&scheduler)?;
+    panicked.await.map_err(io::Error::other)
+}
+
+/// Starts the thread unless it is running. It exits after the scheduler's last task.
+pub(super) fn start(scheduler: &Arc<Scheduler>) -> io::Result<()> {
+    let mut queue = scheduler.queue.lock();
+    if !queue.is_watched {
+        let scheduler = Arc::downgrade(scheduler);
+        thread::Builder::new()
+            .name("qmesh-watchdog".to_owned())
+            .spawn(move || watch_or_report(&scheduler))?;
+        queue.is_watched = true;
+    }
+    Ok(())
+}
+
+fn watch_or_report(scheduler: &Weak<Scheduler>) {
+    let Err(payload) = catch_unwind(AssertUnwindSafe(|| watch(scheduler))) else { return };
+    let Some(scheduler) = scheduler.upgrade() else { return };
+    let mut queue = scheduler.queue.lock();
+    queue.is_watched = false;
+    let supervisors = std::mem::take(&mut queue.supervisors);
+    drop(queue);
+    for supervisor in supervisors {
+        // Its node may have stopped.
+        drop(supervisor.send(panic_message(&*payload).to_owned()));
+    }
 }
 
 fn watch(scheduler: &Weak<Scheduler>) {
@@ -45,6 +78,8 @@ fn watch(scheduler: &Weak<Scheduler>) {
         let Some(scheduler) = scheduler.upgrade() else { return };
         let now = Progress::of_workers(&scheduler.runtime.metrics());
         let mut queue = scheduler.queue.lock();
+        #[cfg(test)]
+        assert!(!std::mem::take(&mut queue.breaks_watchdog), "injected by a test");
         let (polled, is_stuck) = (std::mem::take(&mut queue.polled), queue.has_work() && !queue.is_served());
         drop(queue);
         polled.iter().for_each(|task| task.forget_polled());
