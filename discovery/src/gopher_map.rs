@@ -317,10 +317,10 @@ impl GopherMap {
         self.node.membership.stopped().await
     }
 
-    /// Continues the panic that ended the run before the last [`restart`](Self::restart), if there was one, so
-    /// that the caller's supervisor can report it. Each panic is resumed once, and the new run is not affected.
-    pub fn resume_panic(&self) {
-        self.node.membership.resume_panic();
+    /// Takes the message of the panic that ended the run before the last [`restart`](Self::restart), if any.
+    #[must_use]
+    pub fn take_panic(&self) -> Option<String> {
+        self.node.membership.take_panic()
     }
 
     /// Restarts gossip, whether or not it has stopped. The record and the directory are preserved. The new

@@ -26,7 +26,7 @@ mod news;
 mod pace;
 mod wire;
 
-use std::{any::Any, collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -34,7 +34,7 @@ use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatMessage, Deserializable, FailureDetectorConfig, spawn_chitchat,
 };
 use parking_lot::Mutex;
-use qmesh_transport::{Credentials, NodeId};
+use qmesh_transport::{Credentials, NodeId, panic_message};
 use tokio::{
     sync::{Notify, mpsc, oneshot},
     task::JoinError,
@@ -75,8 +75,8 @@ pub(crate) struct Gossip {
     shared: Arc<Shared>,
     /// The current run of chitchat's loop; `None` before the start and after a stop.
     run: Mutex<Option<Run>>,
-    /// The panic that ended the previous run.
-    panic: Mutex<Option<Box<dyn Any + Send>>>,
+    /// The message of the panic that ended the previous run.
+    panic: Mutex<Option<String>>,
 }
 
 /// State that survives gossip restarts, shared by [`Gossip`] and its [`Driver`].
@@ -321,11 +321,8 @@ impl Membership for Gossip {
         }
     }
 
-    fn resume_panic(&self) {
-        let panic = self.panic.lock().take();
-        if let Some(payload) = panic {
-            std::panic::resume_unwind(payload);
-        }
+    fn take_panic(&self) -> Option<String> {
+        self.panic.lock().take()
     }
 
     async fn stop(&self) {
@@ -348,10 +345,12 @@ impl Membership for Gossip {
 }
 
 /// Stops a run, whether or not it has already failed.
-/// Returns the panic that has ended the run, if any.
-async fn shut_down(run: Run) -> Option<Box<dyn Any + Send>> {
+/// Returns the message of the panic that has ended the run, if any.
+async fn shut_down(run: Run) -> Option<String> {
     drop(run.inbox);
-    run.handle.shutdown().await.err()?.downcast::<JoinError>().ok()?.try_into_panic().ok()
+    let failure = run.handle.shutdown().await.err()?;
+    let payload = failure.downcast::<JoinError>().ok()?.try_into_panic().ok()?;
+    Some(panic_message(&*payload).to_owned())
 }
 
 /// Encodes our record as an `Ack` message, which chitchat accepts without a preceding request.

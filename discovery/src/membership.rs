@@ -99,8 +99,10 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// Resolves when the current run of gossip has stopped.
     async fn stopped(&self) -> GossipStopped;
 
-    /// See `GopherMap::resume_panic`. A protocol without a task of its own has already panicked in `stopped`.
-    fn resume_panic(&self) {}
+    /// See `GopherMap::take_panic`. A protocol without a task of its own has already panicked in `stopped`.
+    fn take_panic(&self) -> Option<String> {
+        None
+    }
 
     /// Stops gossip.
     async fn stop(&self);

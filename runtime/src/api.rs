@@ -48,6 +48,8 @@ pub mod calls {
 
 /// Supporting types for services: lifecycle hooks, readiness, authorization, change notification and the clock.
 pub mod server {
+    pub use qmesh_transport::panic_message;
+
     pub use crate::{
         call::{notes::AnswerMetadataError, pattern::RuleError},
         node::CallbackError,

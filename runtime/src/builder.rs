@@ -37,7 +37,7 @@ use crate::{
             peer_store::{PeerStore, Storage},
             redial, seeds,
         },
-        policy, renewal, revocations, runtime_guard,
+        policy, renewal, revocations, runtime_guard, threads,
     },
     policy::state::PolicyState,
     random::Random,
@@ -534,6 +534,7 @@ impl NodeBuilder {
             })
             .await?;
         }
+        threads::supervise(node, &seeds).await.map_err(StartError::Part)?;
         let sources = Arc::new(seeds);
         start(node, "seeds", ActorKind::Seeds, move |node| Box::pin(seeds::run(node, Arc::clone(&sources))))
             .await?;
@@ -559,6 +560,9 @@ fn prepare(node: &Arc<NodeInner>, gossip_carrier: &GossipCarrier) {
     node.restrict_panic_messages();
     if let Some(watch) = node.telemetry().watch() {
         node.tree().adopt_group("traffic-watch", &watch.expiry);
+    }
+    if let Some(exporters) = &node.telemetry().exporters {
+        node.tree().adopt_group("otlp-exporters", exporters);
     }
     // Stop the node if its tokio runtime shuts down.
     runtime_guard::watch(node);

@@ -4,6 +4,7 @@
 //! node
 //!  |- gossip, seeds, peers, renewal, revocations    loops, restarted with backoff
 //!  |- policy, redial, addresses          loops, restarted with backoff
+//!  |- io-watchdog, mdns                  threads, restarted with backoff
 //!  |- listener/<address>                 a loop, restarted with backoff
 //!  |- connection/<peer>                  a supervisor: one session, dialled on demand
 //!  |    |- session                       a loop, restarted with backoff
@@ -42,6 +43,7 @@ pub(crate) mod sockets;
 mod spread;
 mod state;
 mod target;
+pub(crate) mod threads;
 mod watched;
 
 pub use callbacks::CallbackError;

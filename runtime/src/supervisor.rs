@@ -23,6 +23,8 @@ use tokio::{
 
 use crate::task::{self, Panic, Process};
 
+#[cfg(feature = "telemetry")]
+pub(crate) use group::Member;
 pub use group::TaskGroup;
 pub(crate) use looper::{Work, looper};
 pub(crate) use policy::RestartHistory;
@@ -81,6 +83,8 @@ struct State {
     path: String,
     tree: Arc<Tree>,
     children: BTreeMap<String, Child>,
+    /// The names of the running children, by [`id_of`].
+    names: BTreeMap<String, String>,
     /// The generation of the child that was started most recently.
     last_generation: u64,
     /// The process in which the children run. It matters only in simulations, where a test can pause it.
@@ -200,7 +204,14 @@ impl Actor for Supervisor {
         _: ActorRef<Message>,
         SupervisorArguments { path, tree }: Self::Arguments,
     ) -> Result<State, ActorProcessingErr> {
-        Ok(State { path, tree, children: BTreeMap::new(), last_generation: 0, process: Process::current() })
+        Ok(State {
+            path,
+            tree,
+            children: BTreeMap::new(),
+            names: BTreeMap::new(),
+            last_generation: 0,
+            process: Process::current(),
+        })
     }
 
     async fn handle(
@@ -259,6 +270,7 @@ impl State {
         self.tree.started(&path, spec.kind, spec.probe.clone());
         #[cfg(feature = "testing")]
         self.tree.set_cell(&path, &cell);
+        self.names.insert(id_of(&cell), name.clone());
         self.last_generation += 1;
         let generation = self.last_generation;
         let child =
@@ -277,6 +289,7 @@ impl State {
             Ok(cell) => {
                 #[cfg(feature = "testing")]
                 self.tree.set_cell(&path, &cell);
+                self.names.insert(id_of(&cell), name.to_owned());
                 child.cell = Some(cell);
                 self.tree.restarted(&path);
             }
@@ -287,6 +300,7 @@ impl State {
     async fn stop(&mut self, name: &str) {
         let Some(child) = self.children.remove(name) else { return };
         if let Some(cell) = child.cell {
+            self.take_name(&cell);
             // Kill the child if its handler does not finish in time.
             if cell.stop_and_wait(None, Some(std::time::Duration::from_secs(1))).await.is_err() {
                 cell.kill();
@@ -297,20 +311,19 @@ impl State {
 
     fn kill(&mut self, name: &str) {
         if let Some(cell) = self.children.remove(name).and_then(|child| child.cell) {
+            self.take_name(&cell);
             cell.kill();
         }
         self.tree.remove_subtree(&self.path_of(name));
     }
 
-    fn name_of(&self, cell: &ActorCell) -> Option<String> {
-        let id = cell.get_id();
-        let found =
-            self.children.iter().find(|(_, child)| child.cell.as_ref().is_some_and(|own| own.get_id() == id));
-        found.map(|(name, _)| name.clone())
+    /// Forgets a run of a child, so that its later events cannot affect another child with the same name.
+    fn take_name(&mut self, cell: &ActorCell) -> Option<String> {
+        self.names.remove(id_of(cell).as_str())
     }
 
     fn failed(&mut self, myself: &ActorRef<Message>, cell: &ActorCell, error: ActorProcessingErr) {
-        let Some(name) = self.name_of(cell) else { return };
+        let Some(name) = self.take_name(cell) else { return };
         if let Some(child) = self.children.get_mut(&name) {
             child.cell = None;
         }
@@ -328,7 +341,7 @@ impl State {
 
     /// Removes a child that has exited without a failure.
     fn ended(&mut self, cell: &ActorCell) {
-        if let Some(name) = self.name_of(cell) {
+        if let Some(name) = self.take_name(cell) {
             self.children.remove(&name);
             self.tree.remove_subtree(&self.path_of(&name));
         }
@@ -374,6 +387,11 @@ impl State {
             }
         }
     }
+}
+
+/// The id of an actor's run. It is text, because each further type of map adds hundreds of functions to the crate.
+fn id_of(cell: &ActorCell) -> String {
+    cell.get_id().to_string()
 }
 
 /// Extracts the child's own error message, because ractor labels every startup error a panic.

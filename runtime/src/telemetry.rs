@@ -67,7 +67,10 @@ pub use tracer::Sampling;
 pub(crate) use tracer::Tracer;
 pub(crate) use watch::{CalledMethod, Watch, WatchedCall, tap_payload};
 
-use crate::call::{Method, inherited};
+use crate::{
+    call::{Method, inherited},
+    supervisor::TaskGroup,
+};
 
 /// A node's telemetry configuration, for [`NodeBuilder::telemetry`](crate::NodeBuilder::telemetry).
 #[derive(Clone, Debug, Default)]
@@ -81,12 +84,21 @@ pub struct Telemetry {
     by_name_metrics: Option<Arc<ByNameMetrics>>,
     /// Measures the node's calls while a control client is watching them, as `qmesh top` and `qmesh tap` do.
     watch: Option<Arc<Watch>>,
+    /// The OTLP exporters of the process. The node that starts last reports their panics.
+    pub(crate) exporters: Option<TaskGroup>,
 }
 
 impl Telemetry {
     /// Creates a configuration that exports nothing.
     pub const fn none() -> Self {
-        Self { tracer: None, instruments: None, meter: None, by_name_metrics: None, watch: None }
+        Self {
+            tracer: None,
+            instruments: None,
+            meter: None,
+            by_name_metrics: None,
+            watch: None,
+            exporters: None,
+        }
     }
 
     /// Records spans with a tracer from `provider`, for outgoing calls (with a span per attempt) and incoming
@@ -126,7 +138,7 @@ impl Telemetry {
         let meter = self.instruments.map(|instruments| Arc::new(Meter::new(instruments, node)));
         let by_name_metrics = meter.as_ref().map(ByNameMetrics::new);
         let watch = Some(Arc::new(Watch::new(name)));
-        Self { tracer, instruments: None, meter, by_name_metrics, watch }
+        Self { tracer, instruments: None, meter, by_name_metrics, watch, exporters: self.exporters }
     }
 
     /// A copy with tracing disabled.

@@ -1,9 +1,6 @@
 //! Tests of starting, stopping and restarting gossip.
 
-use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
-    time::Duration,
-};
+use std::time::Duration;
 
 use qmesh_transport::{Authority, Identity};
 use tokio::time::Instant;
@@ -133,7 +130,7 @@ async fn messages_beyond_the_inbox_are_dropped_and_counted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_of_the_loop_is_resumed_once_after_the_restart() {
+async fn a_panic_of_the_loop_is_reported_once_after_the_restart() {
     let peer = fixture().credentials.id();
     let fixture = fixture_with(Arc::new(PanickingCarrier));
     fixture.gossip.start(fixture.seal(1, 1)).await;
@@ -141,7 +138,6 @@ async fn a_panic_of_the_loop_is_resumed_once_after_the_restart() {
     let stopped = tokio::time::timeout(Duration::from_secs(5), fixture.gossip.stopped()).await;
     assert_eq!(stopped.unwrap(), GossipStopped::Broken);
     fixture.gossip.start(fixture.seal(2, 2)).await;
-    let payload = catch_unwind(AssertUnwindSafe(|| fixture.gossip.resume_panic())).unwrap_err();
-    assert_eq!(payload.downcast_ref::<&str>(), Some(&"no carrier"));
-    fixture.gossip.resume_panic();
+    assert_eq!(fixture.gossip.take_panic().as_deref(), Some("no carrier"));
+    assert_eq!(fixture.gossip.take_panic(), None);
 }

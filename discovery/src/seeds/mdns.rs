@@ -4,9 +4,11 @@
 //! the node id, and `mesh`, a hash of the mesh's name and CA (several hashes during a CA rotation). The
 //! network learns nothing else about the mesh.
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, fmt, net::IpAddr, net::SocketAddr, sync::Arc, time::Duration};
 
-use mdns_sd::{DaemonEvent, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
+use mdns_sd::{
+    DaemonEvent, DaemonStatus, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo,
+};
 use parking_lot::Mutex;
 use qmesh_transport::{Address, Credentials, NodeId};
 
@@ -17,6 +19,11 @@ const SERVICE: &str = "_qmesh._udp.local.";
 /// Maximum nodes to track from multicast DNS. Further nodes are ignored: a local network that reports more is
 /// not trustworthy.
 const NODES_MAX: usize = 1024;
+/// How often the daemon's thread is checked. Its library offers no way to join it.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+/// Starts a daemon with its thread.
+type NewDaemon = Box<dyn Fn() -> mdns_sd::Result<ServiceDaemon> + Send + Sync>;
 
 /// Announces this node in the local network and finds others. Cheap to clone. When the last clone
 /// is dropped, it withdraws the announcement and stops. It runs on its own thread.
@@ -26,9 +33,10 @@ pub struct Mdns {
 }
 
 struct Inner {
-    daemon: ServiceDaemon,
+    new_daemon: NewDaemon,
+    daemon: Mutex<ServiceDaemon>,
     /// Reports new addresses of this host, among other events.
-    monitor: Receiver<DaemonEvent>,
+    monitor: Mutex<Receiver<DaemonEvent>>,
     /// The hashes that identify our mesh. There are several during a CA rotation.
     meshes: Mutex<Vec<String>>,
     /// The addresses that were announced last.
@@ -50,23 +58,46 @@ impl Mdns {
     /// # Errors
     /// [`SeedError::Mdns`]: a thread or socket could not be created.
     pub fn start(credentials: &Credentials) -> Result<Self, SeedError> {
-        Self::with_daemon(ServiceDaemon::new().map_err(seed_error)?, &credentials.realms(), credentials.id())
+        Self::with_daemon(Box::new(ServiceDaemon::new), &credentials.realms(), credentials.id())
     }
 
-    /// Starts listening through `daemon`. Each of the `realms` identifies our mesh by its name and one CA.
-    fn with_daemon(daemon: ServiceDaemon, realms: &[String], id: NodeId) -> Result<Self, SeedError> {
+    /// Starts listening through a new daemon. Each of the `realms` identifies our mesh by its name and one CA.
+    fn with_daemon(new_daemon: NewDaemon, realms: &[String], id: NodeId) -> Result<Self, SeedError> {
+        let daemon = new_daemon().map_err(seed_error)?;
         let events = daemon.browse(SERVICE).map_err(seed_error)?;
         let found = Mutex::new(Discovered { events, nodes: BTreeMap::new() });
         Ok(Self {
             inner: Arc::new(Inner {
-                monitor: daemon.monitor().map_err(seed_error)?,
-                daemon,
+                monitor: Mutex::new(daemon.monitor().map_err(seed_error)?),
+                daemon: Mutex::new(daemon),
+                new_daemon,
                 meshes: Mutex::new(hashes(realms)),
                 addresses: Mutex::default(),
                 id,
                 found,
             }),
         })
+    }
+
+    /// Replaces the thread if it has died, repeats the announcement in that case, and waits until the thread dies.
+    /// A node calls this in a loop for each of its seed sources.
+    ///
+    /// # Errors
+    /// [`SeedError::Mdns`]: a thread or socket could not be created.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe. The thread keeps running.
+    pub async fn run(&self) -> Result<(), SeedError> {
+        if self.inner.replace_dead_daemon()? {
+            let events = self.inner.browse()?;
+            *self.inner.found.lock() = Discovered { events, nodes: BTreeMap::new() };
+            self.register()?;
+        }
+        let daemon = self.inner.daemon.lock().clone();
+        while !is_dead(&daemon) {
+            tokio::time::sleep(CHECK_EVERY).await;
+        }
+        Ok(())
     }
 
     /// Announces that this node can be reached at `addresses`, and replaces the previous announcement. Only
@@ -99,7 +130,7 @@ impl Mdns {
         let info =
             ServiceInfo::new(SERVICE, &name, &host, announced, port, &properties[..]).map_err(seed_error)?;
         let info = if is_wildcard { info.enable_addr_auto() } else { info };
-        self.inner.daemon.register(info).map_err(seed_error)
+        self.inner.daemon.lock().register(info).map_err(seed_error)
     }
 
     /// Announces and looks for the CAs that `credentials` trust, if they have changed.
@@ -112,7 +143,7 @@ impl Mdns {
             return Ok(());
         }
         // Subscribe again, to receive the announcements that were ignored so far.
-        self.inner.found.lock().events = self.inner.daemon.browse(SERVICE).map_err(seed_error)?;
+        self.inner.found.lock().events = self.inner.browse()?;
         self.register()
     }
 
@@ -128,7 +159,7 @@ impl Mdns {
         }
         if found.events.is_disconnected() {
             // Subscribe again, because the daemon drops subscribers that are too slow.
-            found.events = self.inner.daemon.browse(SERVICE).map_err(seed_error)?;
+            found.events = self.inner.browse()?;
         }
         Ok(found.nodes.values().flatten().cloned().collect())
     }
@@ -137,10 +168,26 @@ impl Mdns {
 // === impl Inner ===
 
 impl Inner {
+    /// Returns whether the daemon was dead.
+    fn replace_dead_daemon(&self) -> Result<bool, SeedError> {
+        let mut daemon = self.daemon.lock();
+        if !is_dead(&daemon) {
+            return Ok(false);
+        }
+        *daemon = (self.new_daemon)().map_err(seed_error)?;
+        *self.monitor.lock() = daemon.monitor().map_err(seed_error)?;
+        Ok(true)
+    }
+
+    fn browse(&self) -> Result<Receiver<ServiceEvent>, SeedError> {
+        self.daemon.lock().browse(SERVICE).map_err(seed_error)
+    }
+
     /// Whether the daemon may have found a new address of this host since the last call.
     fn may_have_joined_a_network(&self) -> bool {
-        let has_lost_events = self.monitor.is_full();
-        self.monitor.drain().any(|event| matches!(event, DaemonEvent::IpAdd(_))) || has_lost_events
+        let monitor = self.monitor.lock();
+        let has_lost_events = monitor.is_full();
+        monitor.drain().any(|event| matches!(event, DaemonEvent::IpAdd(_))) || has_lost_events
     }
 
     fn handle(&self, nodes: &mut BTreeMap<String, Vec<Address>>, event: ServiceEvent) {
@@ -162,6 +209,11 @@ impl Inner {
         meshes.split(',').any(|mesh| self.meshes.lock().iter().any(|own| own == mesh))
             && id.is_some_and(|id| id != self.id)
     }
+}
+
+/// The status of a dead daemon is available at once. An error means that the daemon is busy.
+fn is_dead(daemon: &ServiceDaemon) -> bool {
+    daemon.status().is_ok_and(|status| matches!(status.try_recv(), Ok(DaemonStatus::Shutdown)))
 }
 
 fn addresses(service: &ResolvedService) -> Vec<Address> {
@@ -192,7 +244,7 @@ impl Drop for Inner {
     fn drop(&mut self) {
         // Stop the daemon, which first withdraws our announcement. An error means that it has already
         // stopped.
-        let _gone = self.daemon.shutdown();
+        let _gone = self.daemon.get_mut().shutdown();
     }
 }
 

@@ -367,10 +367,7 @@ impl NodeRef {
     /// program's metric reader collects. Call this once per metric. Requires the `opentelemetry` feature.
     #[cfg(feature = "opentelemetry")]
     pub fn observe(&self, metric: &Metric, read: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
-        let Some(meter) = self.0.telemetry().meter() else { return };
-        let node = Arc::downgrade(&self.0);
-        let is_running = move || node.upgrade().is_some_and(|node| !node.has_ended());
-        meter.observe(metric, move || if is_running() { read() } else { Vec::new() });
+        crate::node::metrics::observe_one(&self.0, metric, Box::new(move |_node| read()));
     }
 }
 

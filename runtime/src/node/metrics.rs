@@ -1,6 +1,9 @@
 //! The metrics that are read from a node: its sessions, queues, directory, gossip and counters.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use qmesh_discovery::Rejection;
 use tokio::time::Instant;
@@ -293,10 +296,22 @@ pub(crate) fn observe(node: &Arc<NodeInner>, more: &'static [Observed]) {
     let Some(meter) = node.telemetry().meter() else { return };
     meter.observe_totals();
     for Observed { metric, read } in OBSERVED.iter().chain(more) {
-        let node = Arc::downgrade(node);
-        meter.observe(metric, move || {
-            let node = node.upgrade().filter(|node| !node.has_ended());
-            node.map(|node| read(&node)).unwrap_or_default()
-        });
+        observe_one(node, metric, Box::new(*read));
     }
+}
+
+type ReadMetric = Box<dyn Fn(&NodeInner) -> Vec<Reading> + Send + Sync>;
+
+/// Registers one metric. A panic of `read` costs only its readings. In OpenTelemetry's SDK, it would end the reader's
+/// thread, and poison the lock of all metrics.
+pub(crate) fn observe_one(node: &Arc<NodeInner>, metric: &Metric, read: ReadMetric) {
+    let Some(meter) = node.telemetry().meter() else { return };
+    let node = Arc::downgrade(node);
+    meter.observe(metric, move || {
+        let Some(node) = node.upgrade().filter(|node| !node.has_ended()) else { return Vec::new() };
+        catch_unwind(AssertUnwindSafe(|| read(&node))).unwrap_or_else(|payload| {
+            node.tree().group("metrics").report_panic(&*payload);
+            Vec::new()
+        })
+    });
 }

@@ -1,13 +1,23 @@
-//! Keeps the data of restricted services out of the reports of panics, which every member can read.
+//! A node's reports of panics. Every member can read them, so they omit the data of restricted services.
 
 use std::sync::Arc;
 
-use crate::node::NodeInner;
+use futures_util::FutureExt as _;
+use qmesh_transport::SessionClosed;
+
+use crate::{node::NodeInner, wire::link::Link};
 
 /// The policies that every node has: one for its lockout, and one for its rules.
 const BUILT_IN_POLICIES: usize = 2;
 
 impl NodeInner {
+    /// Reports the panic that has closed a session, if one has.
+    pub(crate) fn report_driver_panic(&self, link: &Link) {
+        if let Some(SessionClosed::Panicked(message)) = link.session().closed().now_or_never() {
+            self.tree().group("sessions").report_panic(&message);
+        }
+    }
+
     pub(crate) fn restrict_panic_messages(self: &Arc<Self>) {
         let node = Arc::downgrade(self);
         let is_restricted = move |path: &str| node.upgrade().is_none_or(|node| node.is_restricted(path));

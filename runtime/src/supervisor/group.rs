@@ -4,6 +4,7 @@
 //! borrow what has to outlast its restarts.
 
 use std::{
+    any::Any,
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
@@ -47,6 +48,8 @@ pub(super) struct GroupStatus {
     pub(super) running: usize,
     /// The number of loops that wait for their restart.
     pub(super) restarting: usize,
+    /// Whether a reported failure has not been followed by a restart.
+    pub(super) is_down: bool,
     pub(super) restarts: u64,
     pub(super) streak: FailureStreak,
     pub(super) last_failure: Option<String>,
@@ -62,7 +65,8 @@ struct Row {
 }
 
 /// Counts one task of a group, until it is dropped.
-struct Member {
+#[derive(Debug)]
+pub(crate) struct Member {
     group: TaskGroup,
     is_running: bool,
 }
@@ -86,6 +90,23 @@ impl TaskGroup {
         mut start: impl FnMut() -> F + Send + 'a,
     ) -> BoxFuture<'a, ()> {
         self.supervise_boxed(Box::new(move || start().boxed()))
+    }
+
+    /// Reports the failure of something that a loop restarts itself, such as a child process. The row shows
+    /// `restarting` until [`report_running`](Self::report_running).
+    pub fn report_down(&self, why: &str) {
+        let mut status = self.0.status.lock();
+        status.is_down = true;
+        status.last_failure = Some(crate::events::why(why));
+        status.since = Some(Instant::now());
+    }
+
+    /// Counts a restart, if it follows [`report_down`](Self::report_down).
+    pub fn report_running(&self) {
+        let mut status = self.0.status.lock();
+        status.restarts += u64::from(status.is_down);
+        status.is_down = false;
+        status.since = Some(Instant::now());
     }
 
     pub(crate) fn run_boxed<'a, T: 'a>(&self, work: BoxFuture<'a, T>) -> BoxFuture<'a, Option<T>> {
@@ -125,17 +146,19 @@ impl TaskGroup {
                 work.as_mut().poll(cx).map(Some)
             }));
             polled.unwrap_or_else(|payload| {
-                self.report(&Panic::of(&*payload));
+                self.report_panic(&*payload);
                 Poll::Ready(None)
             })
         })
         .await
     }
 
+    /// Reports a panic that was caught elsewhere. Pass the error of `catch_unwind` as `&*payload`, or the message as
+    /// a `&String`.
     #[cold]
-    fn report(&self, panic: &Panic) {
+    pub fn report_panic(&self, payload: &(dyn Any + Send)) {
         let Some(row) = self.status().row else { return };
-        let why = row.panics.record(&row.path, panic);
+        let why = row.panics.record(&row.path, &Panic::of(payload));
         self.0.status.lock().last_failure = Some(why);
     }
 
@@ -189,7 +212,7 @@ impl GroupStatus {
 }
 
 impl Member {
-    fn join(group: &TaskGroup) -> Self {
+    pub(crate) fn join(group: &TaskGroup) -> Self {
         group.0.status.lock().add_running();
         Self { group: group.clone(), is_running: true }
     }

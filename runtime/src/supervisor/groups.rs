@@ -13,8 +13,18 @@ use crate::collections::VecMap;
 /// The start of every group's path. The rest is its name.
 const PATH_PREFIX: &str = "node/";
 /// The names of the node's own loops. A group with such a name gets a number.
-const RESERVED: [&str; 8] =
-    ["addresses", "gossip", "peers", "policy", "redial", "renewal", "revocations", "seeds"];
+const RESERVED: [&str; 10] = [
+    "addresses",
+    "gossip",
+    "io-watchdog",
+    "mdns",
+    "peers",
+    "policy",
+    "redial",
+    "renewal",
+    "revocations",
+    "seeds",
+];
 
 #[derive(Debug)]
 pub(super) struct Groups {

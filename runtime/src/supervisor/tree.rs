@@ -1,6 +1,6 @@
 //! The supervision tree of a node, as shown to operators.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -51,6 +51,7 @@ pub(crate) enum ActorKind {
     Channel,
     Service,
     Callback,
+    Thread,
 }
 
 /// Maximum burst of restart events per actor. After it, one event per second is emitted.
@@ -100,7 +101,7 @@ pub struct ActorInfo {
     /// Its path in the supervision tree, for example `node/service/chat.Chat`.
     pub path: String,
     /// `node`, `gossip`, `seeds`, `peers`, `renewal`, `listener`, `connection`, `session`, `channel`,
-    /// `service` or `callback`. A [task group](crate::server::TaskGroup) is `loop` if it restarts its tasks, and
+    /// `service`, `callback` or `thread`. A [task group](crate::server::TaskGroup) is `loop` if it restarts its tasks, and
     /// otherwise `tasks`.
     pub kind: String,
     /// Whether it is an [internal](crate::Server::internal) service.
@@ -281,14 +282,17 @@ impl Tree {
 
     /// Whether the actor at `path` has a descendant of this kind.
     pub(crate) fn has_below(&self, path: &str, kind: ActorKind) -> bool {
-        let prefix = format!("{path}/");
-        self.actors.lock().iter().any(|(known, entry)| entry.kind == kind && known.starts_with(&prefix))
+        self.actors.lock().range(descendants(path)).any(|(_, entry)| entry.kind == kind)
     }
 
     /// Removes an actor and all its descendants.
     pub(crate) fn remove_subtree(&self, path: &str) {
-        let prefix = format!("{path}/");
-        self.actors.lock().retain(|known, _| known != path && !known.starts_with(&prefix));
+        let mut actors = self.actors.lock();
+        actors.remove(path);
+        while let Some((descendant, _)) = actors.range(descendants(path)).next() {
+            let descendant = descendant.clone();
+            actors.remove(descendant.as_str());
+        }
     }
 
     /// How often the actor at this path has failed in a row, if it is in a restart loop.
@@ -324,13 +328,22 @@ impl Tree {
     }
 }
 
+/// The range of all paths below `path`. `0` is the character after `/`.
+fn descendants(path: &str) -> Range<String> {
+    format!("{path}/")..format!("{path}0")
+}
+
 fn group_info(path: String, group: &TaskGroup, now: Instant) -> ActorInfo {
     let status = group.status();
     ActorInfo {
         path,
         internal: false,
         kind: if status.has_loops { "loop" } else { "tasks" }.to_owned(),
-        state: if status.restarting > 0 { ActorState::Restarting } else { ActorState::Running },
+        state: if status.restarting > 0 || status.is_down {
+            ActorState::Restarting
+        } else {
+            ActorState::Running
+        },
         restarts: status.restarts,
         since_ms: millis(now.saturating_duration_since(status.since.unwrap_or(now))),
         last_failure: status.last_failure,
@@ -387,3 +400,25 @@ impl TreeEntry {
 }
 
 impl_debug!(TreeEntry, it => { kind: it.kind, state: it.state });
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::time::wall_clock::WallClock;
+
+    fn tree() -> Tree {
+        Tree::new(Arc::new(EventLog::new("test", WallClock::default(), 1)))
+    }
+
+    #[test]
+    fn a_subtree_excludes_siblings_with_the_same_prefix() {
+        let tree = tree();
+        for path in ["a", "a-2/b", "a/b", "a/é/c", "a0", "a~2"] {
+            tree.started(path, ActorKind::Channel, None);
+        }
+        assert!(tree.has_below("a", ActorKind::Channel));
+        tree.remove_subtree("a");
+        assert!(!tree.has_below("a", ActorKind::Channel));
+        assert!(tree.actors.lock().keys().eq(["a-2/b", "a0", "a~2"]));
+    }
+}

@@ -35,6 +35,7 @@ use opentelemetry_sdk::{
 
 use crate::{
     random::Random,
+    supervisor::TaskGroup,
     task::offload,
     telemetry::{Sampling, Telemetry, scrape::Metrics, tracer::Decided},
 };
@@ -75,6 +76,7 @@ pub struct Export {
     ignored: Vec<ExportError>,
     /// Tells the exporters that the final flush has begun.
     is_ending: Option<Arc<AtomicBool>>,
+    exporters: Option<TaskGroup>,
 }
 
 /// An error configuring or flushing the telemetry export.
@@ -187,18 +189,26 @@ impl Export {
             }
             export.meters = Some(provider.build());
         }
+        export.exporters = sender.map(|sender| sender.group);
         export.ignored = variables.into_ignored();
         Ok(export)
     }
 
     /// Creates a no-op export.
     pub const fn none() -> Self {
-        Self { traces: None, meters: None, metrics: None, ignored: Vec::new(), is_ending: None }
+        Self {
+            traces: None,
+            meters: None,
+            metrics: None,
+            ignored: Vec::new(),
+            is_ending: None,
+            exporters: None,
+        }
     }
 
     /// Returns the telemetry for a node or a control client of this process.
     pub fn telemetry(&self) -> Telemetry {
-        let mut telemetry = Telemetry::none();
+        let mut telemetry = Telemetry { exporters: self.exporters.clone(), ..Telemetry::none() };
         if let Some((provider, sampling)) = &self.traces {
             telemetry = telemetry.traces(provider, *sampling);
         }

@@ -12,9 +12,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use qmesh_transport::{CloseCode, NodeId, PeerIdentity, Session, SessionClosed};
+use qmesh_transport::{CloseCode, NodeId, PeerIdentity, Session};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -274,8 +273,13 @@ impl Link {
     /// Registers a channel on which this node calls.
     pub(crate) fn add_caller(&self, channel: Arc<dyn CallingEnd>) {
         let mut callers = self.callers.lock();
-        callers.channels.retain(|caller| caller.strong_count() > 0);
-        callers.channels.push(Arc::downgrade(&channel));
+        let channels = &mut callers.channels;
+        // Sweep only a full list, so that the cost per channel is constant.
+        if channels.len() == channels.capacity() {
+            channels.retain(|caller| caller.strong_count() > 0);
+            channels.reserve(channels.len());
+        }
+        channels.push(Arc::downgrade(&channel));
         if callers.retired {
             channel.retire();
         }
@@ -298,13 +302,6 @@ impl Link {
     /// Whether calls of this node are unanswered on this session, or one-way sends unacknowledged.
     pub(crate) fn is_calling(&self) -> bool {
         self.any_caller(|caller| caller.is_busy())
-    }
-
-    /// Continues a panic of the session's driver in the calling task, whose supervisor then reports it.
-    pub(crate) fn resume_driver_panic(&self) {
-        if let Some(SessionClosed::Panicked(message)) = self.session.closed().now_or_never() {
-            std::panic::resume_unwind(Box::new(message));
-        }
     }
 
     /// Whether the peer has a pending query about this node, or monitors one of its services.

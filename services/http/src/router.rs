@@ -1,9 +1,6 @@
 //! Serves a `tower::Service`, such as an axum `Router`, without a port.
 
-use std::{
-    panic::{AssertUnwindSafe, resume_unwind},
-    sync::Arc,
-};
+use std::{panic::AssertUnwindSafe, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -95,8 +92,8 @@ impl Backend for Router {
                         Ok(response) => return response,
                         Err(payload) => payload,
                     };
-                // Join the group only to report, because that takes a lock of the whole node.
-                node.task_group(&self.row).run::<()>(async move { resume_unwind(payload) }).await;
+                // Look up the group only to report, because that takes a lock of the whole node.
+                node.task_group(&self.row).report_panic(&*payload);
                 Err(Failure::new(Outcome::Unknown, Reason::Panicked, "the handler panicked"))
             }
         })

@@ -7,13 +7,13 @@ use futures_util::{
     FutureExt as _,
     future::{BoxFuture, OptionFuture},
 };
-use qmesh::{Backoff, HumanDuration};
+use qmesh::{Backoff, HumanDuration, server::panic_message};
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     journal::Outcome,
-    operation::{Operation, Scope, panic_message},
+    operation::{Operation, Scope},
     stop::{Cause, Stop, shortened},
     value::{self, VALUE_BYTES_MAX},
 };

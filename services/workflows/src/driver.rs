@@ -11,13 +11,13 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use qmesh::server::panic_message;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
 use crate::{
     execution::{End, Execution, mismatch},
     flow::{Flow, branches::Function},
-    operation::panic_message,
     stop::Stop,
     value::{self, Fits},
 };

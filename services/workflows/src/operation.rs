@@ -1,7 +1,6 @@
 //! What all kinds of operations share: their journal entry, waits, and the commit before an effect.
 
 use std::{
-    any::Any,
     fmt::Display,
     future::{pending, poll_fn},
     pin::pin,
@@ -163,11 +162,6 @@ impl Operation<'_> {
 
 fn needs_operator(entry: &Entry) -> String {
     format!("{entry}: {}; then run `qmesh workflow retry`", entry.error.as_deref().unwrap_or_default())
-}
-
-pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message")
 }
 
 impl<'a> Open<'a> {

@@ -48,3 +48,13 @@ fn one_module_replaces_files() {
         is_import || ["fs::rename", ".persist(", ".persist_noclobber("].iter().any(|it| line.contains(it))
     });
 }
+
+#[test]
+fn one_function_reads_the_message_of_a_panic() {
+    // qtalk also builds without `qmesh-transport`.
+    let allowed = ["transport/src/panic.rs", "transport/qtalk/src/qmux/error.rs"];
+    forbid("use `panic_message`, and `TaskGroup::report_panic`", &allowed, |line| {
+        let copies = ["downcast_ref::<String>", "downcast::<String>", "resume_unwind(Box::new("];
+        copies.iter().any(|copy| line.contains(copy))
+    });
+}

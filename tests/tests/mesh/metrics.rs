@@ -6,7 +6,10 @@ use opentelemetry_sdk::metrics::{
     InMemoryMetricExporter, SdkMeterProvider,
     data::{AggregatedMetrics, MetricData, ResourceMetrics},
 };
-use qmesh::{Context, Node, Receiver, Telemetry};
+use qmesh::{
+    Context, Node, NodeRef, Receiver, Telemetry,
+    metrics::{Metric, MetricKind, Reading},
+};
 use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, watch};
 use tokio::time::{sleep, timeout};
 
@@ -321,4 +324,20 @@ async fn the_metrics_page_matches_the_exported_metrics() {
         assert!(*may_be_absent || all.contains_key(name), "nothing exports {name}");
     }
     TestMesh::shut_down(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_metric_that_panics_is_reported_and_costs_no_other_metric() {
+    expect_panics();
+    let meter = Meter::new();
+    let mesh = TestMesh::new();
+    let node = mesh.node("node-0").telemetry(Telemetry::none().metrics(&meter.0)).start().await.unwrap();
+    let metric = |name| Metric { name, unit: "1", kind: MetricKind::Gauge, description: "A test." };
+    NodeRef::from(&node).observe(&metric("tests.broken"), || panic!("{EXPECTED_PANIC}"));
+    NodeRef::from(&node).observe(&metric("tests.sound"), || vec![Reading::alone(1)]);
+    for _ in 0..2 {
+        assert!(meter.read().contains_key("tests.sound"));
+    }
+    let findings = node.diagnose().await.findings;
+    assert!(findings.iter().any(|finding| finding.what.ends_with(EXPECTED_PANIC)), "{findings:?}");
 }

@@ -1,6 +1,6 @@
 //! Converts stream and handshake failures to the errors that all transports share.
 
-use std::{any::Any, io::ErrorKind};
+use std::io::ErrorKind;
 
 use rustls::AlertDescription;
 
@@ -30,14 +30,6 @@ pub(super) fn session_closed(error: &WireError) -> SessionClosed {
         None if has_ended(error) => SessionClosed::Cut,
         None => SessionClosed::Transport(error.to_string()),
     }
-}
-
-/// Converts the panic of a session's driver.
-pub(super) fn panicked(payload: Box<dyn Any + Send>) -> SessionClosed {
-    SessionClosed::Panicked(match payload.downcast::<String>() {
-        Ok(message) => *message,
-        Err(other) => other.downcast_ref::<&str>().copied().unwrap_or("no message").to_owned(),
-    })
 }
 
 /// Converts the error of a dial to `address` that failed after receiving `received` bytes. `verdict` is the

@@ -1,6 +1,7 @@
 //! Creates the byte stream sessions of one identity, and closes them together.
 
 use std::{
+    any::Any,
     fmt,
     panic::AssertUnwindSafe,
     sync::{
@@ -28,9 +29,10 @@ use super::{
 };
 use crate::{
     Address, Arrival, CloseCode, Credentials, DialError, HandshakeError, IdentityError, NodeId, PeerIdentity,
-    Session,
+    Session, SessionClosed,
     join::CertificateRequest,
     mux::{Batch, Limits, Mux, MuxSession, Side as _, SideRole},
+    panic_message,
     scheduler::schedule,
     sniff::ByteStream,
     tls::{Admission, HandshakeSetup, PROTOCOL, Tls},
@@ -218,7 +220,9 @@ impl Sessions {
         }
         let driving = schedule(Box::pin(Driver::new(wire, side.clone(), liveness).run()));
         let driven = side.clone();
-        let end_session = move |payload| driven.end(reason::panicked(payload));
+        let end_session = move |payload: Box<dyn Any + Send>| {
+            driven.end(SessionClosed::Panicked(panic_message(&*payload).to_owned()));
+        };
         drop(self.tasks.spawn(AssertUnwindSafe(driving).catch_unwind().unwrap_or_else(end_session)));
         Arc::new(MuxSession { side, peer, local, remote })
     }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use mdns_sd::IfKind;
 use qmesh_test_support::wait::within;
 
@@ -11,11 +12,18 @@ use super::*;
 /// Starts a daemon on a port that real multicast DNS does not use. Each test has its own port, below the
 /// ephemeral range, so that no socket of another test can get it.
 fn node(port: u16, mesh: &str, number: u8) -> Mdns {
-    let daemon = ServiceDaemon::new_with_port(port).unwrap();
-    daemon.disable_interface(IfKind::All).unwrap();
-    daemon.enable_interface(IfKind::LoopbackV4).unwrap();
-    Mdns::with_daemon(daemon, &[mesh.to_owned(), "all".to_owned() + mesh], NodeId::from_bytes([number; 16]))
-        .unwrap()
+    let new_daemon = move || {
+        let daemon = ServiceDaemon::new_with_port(port)?;
+        daemon.disable_interface(IfKind::All)?;
+        daemon.enable_interface(IfKind::LoopbackV4)?;
+        Ok(daemon)
+    };
+    Mdns::with_daemon(
+        Box::new(new_daemon),
+        &[mesh.to_owned(), "all".to_owned() + mesh],
+        NodeId::from_bytes([number; 16]),
+    )
+    .unwrap()
 }
 
 /// Runs in real time, because the daemons are threads with real clocks.
@@ -35,6 +43,24 @@ async fn nodes_discover_only_their_own_mesh_and_notice_departures() {
 
     drop(cellar);
     within(limit, "the lobby notices the departure", || lobby.found().unwrap().is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_dead_thread_is_noticed_and_its_successor_announces_and_discovers() {
+    let limit = Duration::from_secs(10);
+    let address = |port: u16| Address::quic(([127, 0, 0, 1], port).into());
+    let lobby = node(23_533, "test", 1);
+    lobby.announce(&[address(1001)]).unwrap();
+    let mut running = Box::pin(lobby.run());
+    assert!((&mut running).now_or_never().is_none());
+    lobby.inner.daemon.lock().shutdown().unwrap();
+    tokio::time::timeout(limit, running).await.unwrap().unwrap();
+
+    assert!(lobby.run().now_or_never().is_none());
+    let cellar = node(23_533, "test", 2);
+    cellar.announce(&[address(1002)]).unwrap();
+    within(limit, "the lobby finds the cellar", || lobby.found().unwrap() == [address(1002)]).await;
+    within(limit, "the cellar finds the lobby", || cellar.found().unwrap() == [address(1001)]).await;
 }
 
 #[test]

@@ -291,7 +291,7 @@ async fn hold_session(
         ConnectionEnd::Lost(why) | ConnectionEnd::ClosedForAnother(why) => {
             emit(MeshEvent::SessionDown { peer: name, why: events::why(why) });
             link.close(CloseCode::PROTOCOL, why);
-            link.resume_driver_panic();
+            node.report_driver_panic(&link);
         }
         ConnectionEnd::Replaced(newer) if newer.link.incarnation() != link.incarnation() => {
             let why = "the node has restarted";
@@ -351,7 +351,7 @@ fn retire_session(node: &Arc<NodeInner>, peer: &Arc<Peer>, replaced: GreetedSess
             () = wait_until_unused(&peer, &link, retirement.calls_timeout) => {}
         }
         link.close(CloseCode::REPLACED, retirement.why);
-        link.resume_driver_panic();
+        node.report_driver_panic(&link);
     });
 }
 

@@ -15,6 +15,7 @@ use qmesh_transport::{Channel, NodeId, ResetCode};
 use crate::{
     events::{self, MeshEvent},
     node::{NodeInner, peers::arrivals},
+    task::Panic,
     wire::{
         frame::{FrameError, Frames, RawFrame, kind},
         framed,
@@ -151,7 +152,9 @@ pub(crate) async fn supervise(node: Arc<NodeInner>) -> Result<(), String> {
                 };
                 node.events().emit(MeshEvent::GossipRestarted { why: events::why(cause) });
                 node.gopher_map().restart().await.map_err(|error| error.to_string())?;
-                node.gopher_map().resume_panic();
+                if let Some(message) = node.gopher_map().take_panic() {
+                    node.tree().panics.record("node/gossip", &Panic::of(&message));
+                }
                 if !matches!(why, GossipStopped::Superseded { .. }) {
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 }

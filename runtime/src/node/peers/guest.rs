@@ -25,7 +25,7 @@ impl NodeInner {
                 _ = control_channel::run(&node, None, &link, &mut frames, &mut writer) => {}
                 () = node.parts.control.relay(&node, &link) => {}
             }
-            link.resume_driver_panic();
+            node.report_driver_panic(&link);
             Ok(())
         });
         let spec = ChildSpec::once(format!("client/{number}"), ActorKind::Session, executor, || work);

@@ -118,6 +118,7 @@ impl From<ChannelError> for io::Error {
     }
 }
 
+/// As in `qmesh-transport`, on which this crate depends only with the feature `carriers`.
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let formatted = panic.downcast_ref::<String>().map(String::as_str);
     formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("the panic has no text")

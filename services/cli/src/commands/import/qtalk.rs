@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, fmt, future::pending, io, process::ExitCode, time::Duration};
 
-use qmesh::{Backoff, raw::ServeError};
+use qmesh::{Backoff, raw::ServeError, server::TaskGroup};
 use qmesh_gateway::qtalk::publish::{PeerMethod, Publication, PublishError, Publisher};
 use qmesh_qtalk::{Address, Dialer, Peer, SessionError};
 use qmesh_terminal::{
@@ -104,7 +104,7 @@ pub(super) async fn run(
     let group = qmesh::NodeRef::from(&hosted.node).task_group("import/qtalk");
     let republishing = group.supervise(|| async {
         let (peer, publication) = &mut *session.lock().await;
-        imported.republish_forever(&publisher, peer, publication).await;
+        imported.republish_forever(&group, &publisher, peer, publication).await;
     });
     tokio::select! {
         ended = Box::pin(hosted.run()) => ended,
@@ -136,12 +136,21 @@ impl ImportedProgram {
     }
 
     /// Reconnects and republishes the program whenever its session ends, until the node stops.
-    async fn republish_forever(&self, publisher: &Publisher, peer: &mut Peer, publication: &mut Publication) {
+    async fn republish_forever(
+        &self,
+        group: &TaskGroup,
+        publisher: &Publisher,
+        peer: &mut Peer,
+        publication: &mut Publication,
+    ) {
         let (program, mut backoff) = (&self.program, BACKOFF);
         loop {
             let connected_at = Instant::now();
             publication.ended().await;
             let why = peer.closed().await;
+            if let SessionError::Panicked(message) = &why {
+                group.report_panic(&message.to_string());
+            }
             tracing::warn!(target: "qmesh::import", %program, %why, "the session has ended; reconnecting");
             backoff.reset_if_stable(connected_at.elapsed());
             (*peer, *publication) = loop {
@@ -156,10 +165,6 @@ impl ImportedProgram {
                 };
                 tracing::info!(target: "qmesh::import", %program, why, "reconnecting failed");
             };
-            // The supervisor reports it, and restarts this loop with the new session.
-            if let SessionError::Panicked(message) = why {
-                std::panic::resume_unwind(Box::new(message.to_string()));
-            }
         }
     }
 }

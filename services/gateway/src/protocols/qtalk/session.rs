@@ -136,7 +136,7 @@ async fn refuse(listener_state: &ListenerState, session: Session, account: Accou
     });
     let (peer, shared) = (Peer::new(session, config, handlers), &listener_state.shared);
     tokio::select! {
-        _ = closed(&peer) => {}
+        _ = closed(&peer, &shared.node) => {}
         () = reported.cancelled() => {}
         () = shared.draining() => {}
         () = sleep(shared.limits.handshake_time) => {}
@@ -183,7 +183,7 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authe
     };
     let why = tokio::select! {
         biased;
-        error = closed(&peer) => error.to_string(),
+        error = closed(&peer, &shared.node) => error.to_string(),
         () = drained => "the gateway is stopping".to_owned(),
         why = auth_expired => why,
         why = state.charge_output(peer.session()) => why.to_string(),
@@ -192,12 +192,13 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authe
     tracing::debug!(target: "qmesh::gateway", %caller, why, "a qtalk session has ended");
 }
 
-/// Waits for the session's end. A panic of its tasks continues here, so that the listener reports it.
-async fn closed(peer: &Peer) -> SessionError {
-    match peer.closed().await {
-        SessionError::Panicked(message) => std::panic::resume_unwind(Box::new(message.to_string())),
-        error => error,
+/// Waits for the session's end, and reports a panic of its tasks.
+async fn closed(peer: &Peer, node: &qmesh::NodeRef) -> SessionError {
+    let why = peer.closed().await;
+    if let SessionError::Panicked(message) = &why {
+        node.task_group("gateway/qtalk").report_panic(&message.to_string());
     }
+    why
 }
 
 fn config(listener_state: &ListenerState, caller: &Caller) -> PeerConfig {
