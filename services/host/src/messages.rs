@@ -194,7 +194,9 @@ impl Messages {
         let in_use = offer.uses.token();
         let mut has_started = false;
         let drain = Arc::new(self.node.hold_drain());
+        let node = self.node.clone();
         self.node.supervise("workers/subscriptions", move || {
+            let node = node.clone();
             let in_use = in_use.clone();
             let drain = Arc::clone(&drain);
             let offer = Arc::clone(&offer);
@@ -216,7 +218,7 @@ impl Messages {
                     tokio::select! {
                         biased;
                         () = stopped(&offer, &drain) => return,
-                        renewed = resubscribe(&topics, &request) => *subscription = renewed,
+                        renewed = resubscribe(&node, &topics, &request) => *subscription = renewed,
                     }
                 }
             }
@@ -289,16 +291,15 @@ async fn deliver(offer: &Arc<Offer>, delivery: Delivery) {
     }
 }
 
-async fn resubscribe(topics: &Topics, request: &Subscribe) -> Subscription {
-    let mut attempt = 0;
+async fn resubscribe(node: &NodeRef, topics: &Topics, request: &Subscribe) -> Subscription {
+    let mut backoff = REOPEN_BACKOFF;
     loop {
-        sleep(REOPEN_BACKOFF.without_jitter(attempt)).await;
+        sleep(backoff.next_delay(node.random())).await;
         // The handler has had the last values already.
         match topics.subscribe(request.clone().live_only()).await {
             Ok(subscription) => return subscription,
             Err(error) => tracing::warn!(target: "qmesh::host", %error, "cannot renew a subscription yet"),
         }
-        attempt = attempt.saturating_add(1);
     }
 }
 
