@@ -6,7 +6,7 @@ use std::{
     ffi::OsStr,
     fs,
     io::Read as _,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use crate::keeper::Launch;
@@ -29,8 +29,10 @@ const LANGUAGES: [Language; 6] = [
 /// Other files that a program only reads. Any further file in a command may be its log or its database.
 const INPUT_EXTENSIONS: [&str; 12] =
     ["sh", "pl", "lua", "jar", "exe", "bat", "cmd", "toml", "yaml", "yml", "conf", "ini"];
+/// The tools that run the scripts of `package.json`.
+const PACKAGE_MANAGERS: [&str; 4] = ["npm", "pnpm", "yarn", "bun"];
 
-/// Maximum files that a command and its shell scripts name. Further ones are not watched.
+/// Maximum files, and scripts of packages, that a command names. Further ones are not watched.
 const NAMED_FILES_MAX: usize = 256;
 /// How much of a file is searched for commands or imports.
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
@@ -45,6 +47,10 @@ struct Language {
 pub(super) struct Sources {
     /// The executables, scripts and configuration files that it names.
     pub(super) files: BTreeSet<PathBuf>,
+    /// Those of the files whose `#!` line names one of the languages.
+    interpreted: BTreeSet<PathBuf>,
+    /// The commands from `package.json` that were followed, with their directories.
+    package_scripts: BTreeSet<(PathBuf, String)>,
     /// The subdirectories that it names.
     dirs: BTreeSet<PathBuf>,
     /// The extensions of its languages.
@@ -61,16 +67,29 @@ impl Sources {
 
     /// `dir` is the shell's current directory.
     fn add_line(&mut self, launch: &Launch, root: &Path, dir: &mut PathBuf) {
+        self.add_words(words(&expand(launch)), launch, root, dir);
+    }
+
+    fn add_words(&mut self, command: Vec<String>, launch: &Launch, root: &Path, dir: &mut PathBuf) {
         let mut follows_cd = false;
-        for word in words(&expand(launch)) {
-            let path = dir.join(&word);
-            let tool = path.file_stem().and_then(OsStr::to_str).unwrap_or_default();
-            let tool = tool.trim_end_matches(|last: char| last.is_ascii_digit());
-            for language in &LANGUAGES {
-                if language.tools.contains(&tool) || language.extensions.contains(&extension(&path)) {
-                    self.extensions.extend(language.extensions);
-                }
+        let mut follows_package_manager = false;
+        for word in command {
+            let path = resolve(dir, &word);
+            // A quoted command, as after `sh -c`.
+            if word.contains(' ') && !path.exists() {
+                self.add_words(words(&word), launch, root, &mut dir.clone());
+                continue;
             }
+            self.extensions.extend(extensions_of(&word));
+            if follows_package_manager
+                && self.package_scripts.len() < NAMED_FILES_MAX
+                && let Some(line) = package_script(dir, &word)
+                && self.package_scripts.insert((dir.clone(), line.clone()))
+            {
+                self.files.insert(dir.join("package.json"));
+                self.add_line(&Launch { line, variables: launch.variables.clone() }, root, &mut dir.clone());
+            }
+            follows_package_manager |= PACKAGE_MANAGERS.contains(&word.as_str());
             let python_module = dir.join(format!("{}.py", word.replace('.', "/")));
             if self.extensions.contains("py") && python_module.is_file() {
                 self.files.insert(python_module);
@@ -78,13 +97,10 @@ impl Sources {
             if follows_cd && path.is_dir() {
                 dir.clone_from(&path);
             }
-            follows_cd = word == "cd";
+            follows_cd = word == "cd" || follows_package_manager && word == "--prefix";
             if is_input(&path) {
                 if self.files.len() < NAMED_FILES_MAX && self.files.insert(path.clone()) {
-                    let mut dir = dir.clone();
-                    for line in shell_lines(&path) {
-                        self.add_line(&Launch { line, variables: launch.variables.clone() }, root, &mut dir);
-                    }
+                    self.add_script(&path, launch, root, dir.clone());
                 }
             } else if path.is_dir() && !root.starts_with(&path) {
                 self.dirs.insert(path);
@@ -92,21 +108,52 @@ impl Sources {
         }
     }
 
+    /// Adds the language of a script's interpreter, or the commands of a shell script.
+    fn add_script(&mut self, path: &Path, launch: &Launch, root: &Path, mut dir: PathBuf) {
+        let text = read_start(path);
+        let interpreter = text.strip_prefix("#!").and_then(|rest| rest.lines().next()).unwrap_or_default();
+        for extension in interpreter.split_whitespace().flat_map(extensions_of) {
+            self.extensions.insert(extension);
+            self.interpreted.insert(path.to_owned());
+        }
+        if extension(path) == "sh" || interpreter.split_whitespace().any(|word| word.ends_with("sh")) {
+            for line in text.lines().filter(|line| !line.trim_start().starts_with('#')) {
+                let launch = Launch { line: line.to_owned(), variables: launch.variables.clone() };
+                self.add_line(&launch, root, &mut dir);
+            }
+        }
+    }
+
+    /// Whether a change of this file concerns the command. `all` are the watched files of all `programs`.
+    pub(super) fn depends_on(&self, path: &Path, programs: &[Self], all: &[PathBuf]) -> bool {
+        let mut packages = programs.iter().flat_map(|other| &other.dirs).filter(|dir| path.starts_with(dir));
+        self.names(path)
+            || self.may_import(path)
+                && (!programs.iter().any(|other| other.names(path))
+                    || self.imports(path, all)
+                    || packages.any(|package| self.imports(package, all)))
+    }
+
     /// Whether the command names this file, or a directory with this source file.
-    pub(super) fn names(&self, path: &Path) -> bool {
+    fn names(&self, path: &Path) -> bool {
         self.files.contains(path)
             || self.may_import(path) && self.dirs.iter().any(|dir| path.starts_with(dir))
     }
 
     /// Whether a script that the command names appears to import this file, also through others of `all`.
-    pub(super) fn imports(&self, path: &Path, all: &[PathBuf]) -> bool {
+    /// A command that names no script may import any file.
+    fn imports(&self, path: &Path, all: &[PathBuf]) -> bool {
         let mut unread: Vec<&PathBuf> = self.files.iter().filter(|file| self.may_import(file)).collect();
         let mut unreached: Vec<&PathBuf> = all.iter().filter(|file| self.may_import(file)).collect();
+        unread.extend(unreached.extract_if(.., |file| self.names(file)).chain(&self.interpreted));
+        if unread.is_empty() {
+            return self.may_import(path);
+        }
         while let Some(script) = unread.pop() {
             let text = read_start(script);
             let words: BTreeSet<&str> = text
                 .lines()
-                .filter(|line| ["import", "from", "require"].iter().any(|keyword| line.contains(keyword)))
+                .filter(|line| may_be_import(line))
                 .flat_map(|line| {
                     line.split(|character: char| !character.is_alphanumeric() && !"_-".contains(character))
                 })
@@ -134,15 +181,39 @@ fn module_name(path: &Path) -> &str {
     name.and_then(OsStr::to_str).unwrap_or_default()
 }
 
-/// The lines of a shell script without its comments, or none for another file.
-fn shell_lines(path: &Path) -> Vec<String> {
-    let text = read_start(path);
-    let names_shell = text.starts_with("#!")
-        && text.lines().take(1).flat_map(str::split_whitespace).any(|word| word.ends_with("sh"));
-    if extension(path) != "sh" && !names_shell {
-        return Vec::new();
+/// A line of one word may continue a list of imports.
+fn may_be_import(line: &str) -> bool {
+    ["import", "from", "require", "::"].iter().any(|mark| line.contains(mark))
+        || !line.trim().contains([' ', '('])
+}
+
+/// The extensions of the language to which a tool or a file belongs.
+fn extensions_of(word: &str) -> &'static [&'static str] {
+    let path = Path::new(word);
+    let tool = path.file_stem().and_then(OsStr::to_str).unwrap_or_default();
+    let tool = tool.trim_end_matches(|last: char| last.is_ascii_digit());
+    let of_file = LANGUAGES.iter().find(|language| language.extensions.contains(&extension(path)));
+    let language = of_file.or_else(|| LANGUAGES.iter().find(|language| language.tools.contains(&tool)));
+    language.map_or(&[], |language| language.extensions)
+}
+
+/// The package manager itself reports an invalid file.
+fn package_script(dir: &Path, name: &str) -> Option<String> {
+    let package: serde_json::Value = serde_json::from_str(&read_start(&dir.join("package.json"))).ok()?;
+    package["scripts"][name].as_str().map(str::to_owned)
+}
+
+/// Joins the paths without `..`, so that each file has one name.
+fn resolve(dir: &Path, word: &str) -> PathBuf {
+    let mut path = PathBuf::new();
+    for component in dir.join(word).components() {
+        if component == Component::ParentDir {
+            path.pop();
+        } else {
+            path.push(component);
+        }
     }
-    text.lines().filter(|line| !line.trim_start().starts_with('#')).map(str::to_owned).collect()
+    path
 }
 
 /// Returns no text for an unreadable file, which the program reports itself.
@@ -251,6 +322,44 @@ mod tests {
             Sources::of(&Launch { line: "sh start.sh".to_owned(), variables: [].into() }, root.path());
         assert!(sources.names(web) && sources.imports(jobs, &all));
         assert!(!sources.names(other) && !sources.imports(other, &all));
+    }
+
+    #[test]
+    fn a_change_concerns_each_program_that_runs_or_imports_the_file() {
+        let root = tempfile::tempdir().unwrap();
+        let files = [
+            ("jobs.py", ""),
+            ("alone.py", ""),
+            ("site/__main__.py", "from . import (\n    jobs,\n)"),
+            ("tool.cmd", "#!/usr/bin/env python3\nimport jobs"),
+            ("package.json", r#"{"scripts": {"start": "npm run py", "py": "python jobs.py || npm start"}}"#),
+            ("stock/lib.rs", ""),
+            ("cart/main.rs", "use stock::Stock;"),
+        ];
+        let all = files.map(|(name, text)| {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, text).unwrap();
+            path
+        });
+        let cases = [
+            ("sh -c 'python jobs.py'", "jobs.py"),
+            ("python site/../alone.py", "alone.py"),
+            ("python -m site", "jobs.py site/__main__.py"),
+            ("./tool.cmd", "jobs.py tool.cmd"),
+            ("npm start", "jobs.py package.json"),
+            ("flask run", "jobs.py alone.py site/__main__.py"),
+            ("cargo run -p stock", "stock/lib.rs"),
+            ("cargo run -p cart", "stock/lib.rs cart/main.rs"),
+        ];
+        let programs = cases.map(|(line, _)| {
+            Sources::of(&Launch { line: line.to_owned(), variables: [].into() }, root.path())
+        });
+        for (program, (line, expected)) in programs.iter().zip(cases) {
+            let mut names = files.map(|(name, _)| name).to_vec();
+            names.retain(|name| program.depends_on(&root.path().join(name), &programs, &all));
+            assert_eq!(names.join(" "), expected, "{line}");
+        }
     }
 
     proptest::proptest! {

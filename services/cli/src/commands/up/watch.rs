@@ -138,9 +138,7 @@ impl Watcher {
             let affects = |path: &&PathBuf| {
                 **path == self.settings_file
                     || self.paths_of(copy).any(|watched| path.starts_with(watched))
-                    || own.names(path)
-                    || own.may_import(path)
-                        && (!sources.iter().any(|other| other.names(path)) || own.imports(path, &files))
+                    || own.depends_on(path, &sources, &files)
             };
             let cause = definition
                 .filter(|_| redefined.contains(&copy.name))
