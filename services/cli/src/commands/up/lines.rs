@@ -4,6 +4,8 @@ use std::mem;
 
 /// Maximum length of a line of output. A longer one is printed in pieces.
 const OUTPUT_LINE_BYTES_MAX: usize = 64 << 10;
+/// Starts a command to the terminal.
+const ESCAPE: char = '\u{1b}';
 
 /// A line ends with LF, with CRLF, or with the CR by which a progress bar redraws itself.
 #[derive(Default)]
@@ -47,6 +49,30 @@ impl LineSplitter {
     }
 }
 
+/// Removes the escape sequences other than colours, such as those that clear the screen.
+pub(super) fn without_terminal_commands(line: &str) -> String {
+    let mut parts = line.split(ESCAPE);
+    let mut kept = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        // A title or a link's target ends with BEL, or with the next sequence.
+        if part.starts_with(']') {
+            kept.extend(part.split_once('\u{7}').map(|(_, text)| text));
+            continue;
+        }
+        let from_last = part.strip_prefix('[').map_or_else(
+            || part.trim_start_matches(|next| matches!(next, ' '..='/')),
+            |parameters| parameters.trim_start_matches(|next| matches!(next, ' '..='?')),
+        );
+        if from_last.starts_with('m') {
+            kept.push(ESCAPE);
+            kept.push_str(part);
+        } else {
+            kept.extend(from_last.chars().skip(1));
+        }
+    }
+    kept
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -60,6 +86,12 @@ mod tests {
             lines.extend(splitter.flush());
             assert_eq!(lines, ["a", "", "é\u{fffd}", "", "1%", "2%", "end"]);
         }
+    }
+
+    #[test]
+    fn of_the_escape_sequences_only_colours_remain() {
+        let line = "\x1bc\x1b[2J\x1b[?25l\x1b[1;32mok\x1b(B\x1b[m \x1b]8;;url\x07é\x1b]8;;\x1b\\!\x1b[";
+        assert_eq!(without_terminal_commands(line), "\x1b[1;32mok\x1b[m é!");
     }
 
     #[test]

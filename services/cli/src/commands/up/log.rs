@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::lines::LineSplitter;
+use super::lines::{LineSplitter, without_terminal_commands};
 
 /// The silence after which an unfinished line is printed.
 const PARTIAL_LINE_WAIT: Duration = Duration::from_secs(1);
@@ -103,14 +103,15 @@ impl MergedLog {
         let width = self.names.iter().map(String::len).max().unwrap_or_default();
         let index = self.names.iter().position(|known| known == name).unwrap_or_default();
         let colour = COLOURS[index % COLOURS.len()];
+        let printable = |line: &str| output::sanitize(&without_terminal_commands(line)).into_owned();
         let render_line = |line: &String| match self.format {
             OutputFormat::Json => {
                 output::json_text(&json!({"program": name, "line": line})).map(|text| text + "\n")
             }
             OutputFormat::Table if self.has_colours => {
-                Ok(format!("\u{1b}[{colour}m{name:width$} |\u{1b}[0m {}\u{1b}[0m\n", output::sanitize(line)))
+                Ok(format!("\u{1b}[{colour}m{name:width$} |\u{1b}[0m {}\u{1b}[0m\n", printable(line)))
             }
-            OutputFormat::Table => Ok(format!("{name:width$} | {}\n", output::sanitize(line))),
+            OutputFormat::Table => Ok(format!("{name:width$} | {}\n", printable(line))),
         };
         lines.iter().map(render_line).collect()
     }
