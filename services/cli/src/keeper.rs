@@ -57,7 +57,7 @@ impl Keeper {
         }
         command.arg(process::ARGUMENT).env(process::LINE_VARIABLE, &launch.line);
         #[cfg(unix)]
-        command.arg0(process::NAME).process_group(0);
+        command.arg0(process::NAME);
         #[cfg(windows)]
         command.creation_flags(crate::process_group::CREATE_NEW_PROCESS_GROUP);
         let mut child =

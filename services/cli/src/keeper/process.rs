@@ -2,7 +2,7 @@
 
 use std::{
     env, io,
-    process::{ExitCode, ExitStatus, Stdio},
+    process::{ExitCode, Stdio},
     time::Duration,
 };
 
@@ -37,6 +37,9 @@ pub(crate) fn run_if_requested() -> Option<ExitCode> {
 }
 
 fn run(line: &str) -> anyhow::Result<ExitCode> {
+    // This keeps Ctrl-C away. In the terminal's session, a program that asks for a password would be paused silently.
+    #[cfg(unix)]
+    rustix::process::setsid().context("cannot leave the terminal's session")?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = runtime.block_on(keep(line));
     // A thread may still be reading the input.
@@ -72,7 +75,7 @@ async fn supervise(group: &mut ProcessGroup) -> anyhow::Result<ExitCode> {
     let request = tokio::select! {
         biased;
         request = input.read_u8() => request,
-        status = exited(group) => {
+        status = while_reaping(group, async |group| group.leader.wait().await) => {
             let status = status?;
             output::line(status.to_string())?;
             return Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE });
@@ -88,24 +91,31 @@ async fn supervise(group: &mut ProcessGroup) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Awaits `work`. A program that waits for a descendant's end would take its zombie for a running process.
 #[cfg(target_os = "linux")]
-async fn exited(group: &mut ProcessGroup) -> io::Result<ExitStatus> {
+async fn while_reaping<T>(
+    group: &mut ProcessGroup,
+    work: impl AsyncFnOnce(&mut ProcessGroup) -> io::Result<T>,
+) -> io::Result<T> {
     let own = group.children();
     tokio::select! {
         biased;
-        status = group.leader.wait() => status,
+        outcome = work(group) => outcome,
         Err(error) = orphans::reap(&own) => Err(error),
     }
 }
 
 #[cfg(not(target_os = "linux"))]
-async fn exited(group: &mut ProcessGroup) -> io::Result<ExitStatus> {
-    group.leader.wait().await
+async fn while_reaping<T>(
+    group: &mut ProcessGroup,
+    work: impl AsyncFnOnce(&mut ProcessGroup) -> io::Result<T>,
+) -> io::Result<T> {
+    work(group).await
 }
 
 /// Stops the group first, since its drain may need a process outside it, such as `qmesh host`.
 async fn stop_all(group: &mut ProcessGroup, grace: Duration) -> io::Result<()> {
-    group.stop(grace).await?;
+    while_reaping(group, async |group| group.stop(grace).await).await?;
     #[cfg(target_os = "linux")]
     orphans::stop(grace).await?;
     Ok(())
