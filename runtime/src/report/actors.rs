@@ -25,11 +25,11 @@ pub struct ActorRow {
     pub doing: String,
 }
 
-/// The sort key of sibling actors: the application's services, the internal ones, and the rest. Then by name,
-/// with `2` before `10` at the end of a name.
+/// The sort key of sibling actors: the application's programs and services, the internal services, and the rest.
+/// Then by name, with `2` before `10` at the end of a name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SiblingOrder {
-    is_not_service: bool,
+    is_infrastructure: bool,
     is_internal: bool,
     name: String,
     path_length: usize,
@@ -88,7 +88,7 @@ impl ActorRow {
 fn sort_key(actor: &ActorInfo) -> SiblingOrder {
     let name = actor.path.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
     SiblingOrder {
-        is_not_service: actor.kind != "service",
+        is_infrastructure: actor.kind != "service" && !actor.path.starts_with("node/program/"),
         is_internal: actor.internal,
         name,
         path_length: actor.path.len(),

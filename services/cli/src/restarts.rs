@@ -1,4 +1,4 @@
-//! Paces the restarts of a supervised program, and reports its crash loop to `qmesh doctor`.
+//! Paces the restarts of a supervised program, and reports them to `qmesh tree` and `qmesh doctor`.
 
 use std::{
     pin::pin,
@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{Backoff, NodeRef, diagnostics::Warning};
+use qmesh::{Backoff, NodeRef, diagnostics::Warning, server::TaskGroup};
 use tokio::time::timeout;
 
 /// The delays before restarts. A program that has run for the longest of them is stable.
@@ -17,6 +17,8 @@ const CRASH_LOOP_MIN: u32 = 3;
 /// The recent failures of one program.
 pub(crate) struct Restarts {
     node: NodeRef,
+    /// The program's name in the supervision tree.
+    row: String,
     failures: Arc<Mutex<Failures>>,
 }
 
@@ -29,7 +31,7 @@ struct Failures {
 
 impl Restarts {
     /// The finding about a crash loop is filed under `about`, and starts with `subject`.
-    pub(crate) fn new(node: NodeRef, about: String, subject: String) -> Self {
+    pub(crate) fn new(node: NodeRef, row: String, about: String, subject: String) -> Self {
         let failures = Arc::<Mutex<Failures>>::default();
         let checked = Arc::clone(&failures);
         node.diagnostics().add_check(move || {
@@ -40,11 +42,17 @@ impl Restarts {
                 advice: "read its output in the node's log; it must stay in the foreground".to_owned(),
             }))
         });
-        Self { node, failures }
+        Self { node, row, failures }
+    }
+
+    /// The group in which to supervise the program.
+    pub(crate) fn group(&self) -> TaskGroup {
+        self.node.task_group(&self.row)
     }
 
     /// Awaits a run of the program, and forgets the earlier failures once the run is stable.
     pub(crate) async fn observe<T>(&self, run: impl Future<Output = T>) -> T {
+        self.group().report_running();
         let mut run = pin!(run);
         if let Ok(ending) = timeout(RESTART.max(), &mut run).await {
             return ending;
@@ -64,6 +72,7 @@ impl Restarts {
         *failures = Failures { count: failures.count.saturating_add(1), last_cause: cause.to_owned() };
         let what = failures.describe();
         drop(failures);
+        self.group().report_down(cause);
         tracing::warn!(target: "qmesh::cli", "{program} {what}; restarting it in {delay:.1?}");
         delay
     }

@@ -18,6 +18,7 @@ use crate::{
 /// Arguments of `qmesh tree`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Rows:
+  program/NAME      a program of `qmesh up`, until it has finished
   service/NAME      a service; `running: NAME` is its current job or method
   client/NUMBER     a connected CLI client, such as this one
   connection/NAME   the connection to another node:

@@ -126,6 +126,39 @@ async fn no_ending_leaves_a_process() {
 }
 
 #[tokio::test]
+async fn a_stopping_program_sees_the_end_of_its_daemon_and_has_no_terminal() {
+    let host = host_with(
+        "web: trap 'kill $(cat pids); while kill -0 $(cat pids); do sleep 0.05; done; echo gone; exit' TERM; \
+         (setsid sh -c 'echo $$ > pids; exec sleep 300' &); while :; do sleep 0.05; done",
+    );
+    let mut up = up(&host, &[]).await;
+    let started = json_lines(&up.wait_for_stderr("web has started").await).remove(0);
+    let session = |pid: String| {
+        fs::read_to_string(format!("/proc/{pid}/stat")).unwrap().split(' ').nth(5).unwrap().to_owned()
+    };
+    assert_ne!(session(started["fields"]["pid"].to_string()), session(up.id().to_string()));
+    pids(&host, 0).await;
+    up.signal("TERM");
+    up.wait_for_stdout("gone").await;
+    assert_eq!(up.exited().await.code, 0);
+}
+
+#[tokio::test]
+async fn the_tree_starts_with_the_programs_and_shows_their_failures() {
+    let host = host_with("once: true\nweb: exit 7");
+    let mut up = up(&host, &[]).await;
+    up.wait_for_stderr("crash loop").await;
+    let is_down = |row: &Value| row["state"] == "restarting" && row["restarts"].as_u64() >= Some(2);
+    host.eventually(&["tree"], |tree| {
+        tree.as_array().unwrap().iter().any(is_down) && !tree.to_string().contains("program/once")
+    })
+    .await;
+    let table = host.run(&["tree"]).await.stdout;
+    let first = table.lines().nth(2).unwrap();
+    assert!(first.contains("program/web") && first.contains("exit status: 7"), "{table}");
+}
+
+#[tokio::test]
 async fn a_closed_output_stops_the_programs() {
     let host = host_with("web: echo $$ >> pids; while echo more; do sleep 0.05; done");
     let mut up = up(&host, &[]).await;

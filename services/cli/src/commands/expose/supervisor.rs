@@ -78,20 +78,19 @@ impl Supervisor {
     async fn serve(&mut self, node: &mut HostedNode, service: String) -> anyhow::Result<()> {
         self.start()?;
         let subject = format!("the server of {service}");
-        let node_ref = NodeRef::from(&node.node);
-        let restarts = Restarts::new(node_ref.clone(), service, subject);
+        let restarts = Restarts::new(NodeRef::from(&node.node), "expose/server".to_owned(), service, subject);
         node.announce()?;
         tokio::select! {
             biased;
             signalled = node.wait_for_signal() => signalled,
-            failed = self.supervise(&node_ref, &restarts) => failed,
+            failed = self.supervise(&restarts) => failed,
         }
     }
 
     /// Runs [`keep_running`](Self::keep_running) in the supervision tree. Its panic does not affect the server.
-    async fn supervise(&mut self, node: &NodeRef, restarts: &Restarts) -> anyhow::Result<()> {
+    async fn supervise(&mut self, restarts: &Restarts) -> anyhow::Result<()> {
         let state = tokio::sync::Mutex::new((self, Ok(())));
-        let restarting = node.task_group("expose/server").supervise(|| async {
+        let restarting = restarts.group().supervise(|| async {
             let (supervisor, result) = &mut *state.lock().await;
             let Err(error) = supervisor.keep_running(restarts).await;
             *result = Err(error);

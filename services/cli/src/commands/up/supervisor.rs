@@ -14,7 +14,7 @@ use std::{
 use futures_util::future::{join_all, maybe_done};
 use qmesh::NodeRef;
 use tokio::{
-    sync::watch,
+    sync::{Mutex, watch},
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
@@ -26,6 +26,9 @@ use crate::{
     process_group::ABORT_GRACE,
     restarts::Restarts,
 };
+
+/// The time after which the log names a program that is still stopping.
+const SLOW_STOP: Duration = Duration::from_secs(2);
 
 /// The flags for restarts and stops.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -87,7 +90,7 @@ impl Supervisors {
         let start = |ProgramCopy { program, name, launch }| {
             let row = format!("program/{name}");
             let supervisor = Arc::new(Supervisor {
-                restarts: Restarts::new(node.clone(), name.clone(), format!("the program {name}")),
+                restarts: Restarts::new(node.clone(), row, name.clone(), format!("the program {name}")),
                 name,
                 program,
                 args,
@@ -96,7 +99,10 @@ impl Supervisors {
                 may_start: AtomicBool::new(true),
                 log: Arc::clone(log),
             });
-            (Arc::clone(&supervisor), node.supervise(&row, move || Arc::clone(&supervisor).keep_running()))
+            (
+                Arc::clone(&supervisor),
+                node.supervise("procfile", move || Arc::clone(&supervisor).keep_running()),
+            )
         };
         Self { loops: copies.into_iter().map(start).collect(), timeout: args.timeout }
     }
@@ -153,8 +159,20 @@ impl Supervisor {
         });
     }
 
+    /// A copy that has finished has no row in the tree, until a change starts it again.
     async fn keep_running(self: Arc<Self>) {
-        let mut wanted = self.wanted.subscribe();
+        let wanted = Mutex::new(self.wanted.subscribe());
+        loop {
+            let running = self.restarts.group().supervise(|| self.run_until_finished(&wanted));
+            running.await;
+            if !self.may_start.load(Relaxed) || wanted.lock().await.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn run_until_finished(&self, wanted: &Mutex<watch::Receiver<Wanted>>) {
+        let mut wanted = wanted.lock().await;
         while self.may_start.load(Relaxed) {
             let Wanted::Running(launch) = wanted.borrow_and_update().clone() else { return };
             let delay = match Box::pin(self.run(&launch, &mut wanted)).await {
@@ -171,7 +189,7 @@ impl Supervisor {
                     tracing::warn!(target: "qmesh::cli", "{} has finished with code 0; --restart always would restart it", self.name);
                     self.has_finished.send_replace(true);
                     self.restarts.reset();
-                    Duration::MAX
+                    return;
                 }
                 Ok(Some(ending)) => self.restarts.record_failure(&self.name, &ending.cause),
                 Err(error) => self.restarts.record_failure(&self.name, &error.to_string()),
@@ -225,10 +243,16 @@ impl Supervisor {
             ending = self.restarts.observe(keeper.ended()) => return ending.map(Some),
         }
         keeper.terminate().await?;
+        let reporting = async {
+            sleep(SLOW_STOP).await;
+            tracing::info!(target: "qmesh::cli", "waiting up to {:?} for {} to stop", self.args.timeout, self.name);
+            pending().await
+        };
         tokio::select! {
             biased;
             ending = keeper.ended() => return ending.map(|_| None),
             () = self.out_of_time() => {}
+            never = reporting => return never,
         }
         keeper.abort();
         tracing::warn!(target: "qmesh::cli", "{} still runs after SIGTERM: killing it", self.name);
