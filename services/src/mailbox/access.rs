@@ -272,6 +272,14 @@ impl Rights {
         if is_allowed || self.is_owner {
             return Ok(());
         }
-        Err(MailboxError::Refused(format!("{} may not {action} the mailbox {mailbox}", self.caller)))
+        let caller = &self.caller;
+        let refusal = format!("{caller} may not {action} the mailbox {mailbox}");
+        // The copies of a program have such names, and a copy on another host owns nothing by default.
+        let program = caller.strip_prefix("node/").and_then(|node| node.split('.').next());
+        Err(MailboxError::Refused(if program == mailbox.split('/').next() {
+            format!("{refusal}; start the node that stores it with `--owner {caller}={mailbox}`")
+        } else {
+            refusal
+        }))
     }
 }
