@@ -29,6 +29,8 @@ use crate::{
 /// Maximum calls per queue that cycle detection follows, oldest first. A cycle that involves a call beyond
 /// this limit may last until a deadline expires.
 const LISTED_MAX: usize = 256;
+/// Minimum interval between the searches that visit the many holders of one queue.
+const WIDE_SEARCH_EVERY: Duration = Duration::from_secs(1);
 /// The first handler number. Lower ones are assigned by the traffic watch.
 const FIRST_NUMBER: u64 = 1 << 48;
 /// The number of locks for the nested calls of a node.
@@ -100,6 +102,7 @@ pub(in crate::service) struct PermitQueue {
     /// How long each method holds its permit.
     pub(super) times: Mutex<TurnTimes>,
     pub(super) id: u64,
+    widely_searched_at: Mutex<Option<Instant>>,
 }
 
 impl WaitGraph {
@@ -248,6 +251,16 @@ impl PermitQueue {
 
     pub(in crate::service) fn oldest_wait(&self, now: Instant) -> Duration {
         self.waiting.lock().values().next().map_or(Duration::ZERO, |(since, _)| now - *since)
+    }
+
+    /// Returns `false` if another such search has begun recently.
+    pub(super) fn begin_wide_search(&self) -> bool {
+        let mut searched_at = self.widely_searched_at.lock();
+        let is_due = searched_at.is_none_or(|time| time.elapsed() >= WIDE_SEARCH_EVERY);
+        if is_due {
+            *searched_at = Some(Instant::now());
+        }
+        is_due
     }
 
     /// Lists the newest handlers, because the calls of the permits' holders have arrived last.

@@ -24,6 +24,8 @@ use crate::{
 
 /// The delay between the searches of a handler that waits for a permit.
 const SEARCH_BACKOFF: Backoff = Backoff::new(SEARCH_AFTER, Duration::from_secs(5));
+/// A search visits every holder. With more permits than this, the handlers of a queue therefore take turns to search.
+const FEW_PERMITS: usize = 16;
 
 /// Marks a handler as the holder of a permit until it is dropped. See [`Context::wait_for_permit`].
 #[derive(Debug)]
@@ -131,9 +133,11 @@ impl Context {
             searches += 1;
             let permits = taken();
             queue.taken.store(permits as u64, Relaxed);
+            let may_continue = || permits <= FEW_PERMITS || has_found_cycle || queue.begin_wide_search();
+            let target = Target::Permit { id: queue.id, may_continue: &may_continue };
             if permits != usize::MAX
                 && let Some(Path { mut names, is_reentrant, .. }) =
-                    search::find(host, own.clone(), Target::Permit(queue.id), edges).await
+                    search::find(host, own.clone(), target, edges).await
                 && (is_reentrant || edges == Edges::All)
             {
                 if edges == Edges::Awaited && !has_found_cycle {

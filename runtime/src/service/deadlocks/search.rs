@@ -25,12 +25,13 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 const NAMED_MAX: usize = 8;
 
 /// What the queued call waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Target {
+#[derive(Clone, Copy)]
+pub(super) enum Target<'a> {
     /// All running handlers of the service or entity with this address.
     State(u64),
     /// Any holder of a permit of the queue with this id.
-    Permit(u64),
+    /// The search gives up at the first holder unless `may_continue`.
+    Permit { id: u64, may_continue: &'a (dyn Fn() -> bool + Sync) },
 }
 
 /// The calls that a search follows.
@@ -68,7 +69,7 @@ pub(super) fn last_chance(deadline: Option<Instant>) -> Option<Instant> {
 pub(super) async fn find(
     host: &Arc<dyn Host>,
     first: WaitingCall,
-    target: Target,
+    target: Target<'_>,
     edges: Edges,
 ) -> Option<Path> {
     timeout(SEARCH_TIMEOUT, search(host, first, target, edges)).await.ok()?
@@ -81,7 +82,7 @@ pub(super) fn failure(reason: Reason, called: &str, names: &[String], advice: &s
     Failure::not_executed(reason, detail)
 }
 
-async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target, edges: Edges) -> Option<Path> {
+async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target<'_>, edges: Edges) -> Option<Path> {
     let is_followed = |call: &WaitingCall| edges == Edges::All || !call.is_detachable;
     if !is_followed(&first) {
         return None;
@@ -93,7 +94,7 @@ async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target, edges:
     let mut steps =
         VecDeque::from([(first, Path { names: Vec::new(), has_only_entities: true, is_reentrant: true })]);
     while let Some((call, mut path)) = steps.pop_front() {
-        if target == Target::State(call.entity) {
+        if matches!(target, Target::State(state) if state == call.entity) {
             return Some(path);
         }
         let Some(Waiters { name, mut calls, permits, is_service }) = waiters(host, &call).await else {
@@ -103,13 +104,19 @@ async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target, edges:
         let direct_calls = calls.len();
         if let Some(permits) = permits {
             held.push(permits.id);
-            let is_stuck = held.iter().filter(|id| **id == permits.id).count() as u64 >= permits.taken;
-            let is_target = target == Target::Permit(permits.id);
+            let holders = held.iter().filter(|id| **id == permits.id).count() as u64;
+            let is_stuck = holders >= permits.taken;
+            let is_target = matches!(target, Target::Permit { id, .. } if id == permits.id);
+            let has_reached_target = is_target && holders == 1;
+            if has_reached_target && matches!(target, Target::Permit { may_continue, .. } if !may_continue())
+            {
+                return None;
+            }
             has_holding_ancestor |= is_target && path.is_reentrant;
             if is_stuck && is_target {
                 return Some(Path { is_reentrant: has_holding_ancestor, ..path });
             }
-            if is_stuck || is_target {
+            if is_stuck || has_reached_target {
                 calls.extend(permits.calls);
             }
         }
