@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_postgres::types::Type;
 
-use super::{columns::bytes, statement::PLANNING};
+use super::columns::bytes;
 use crate::postgres::{
     connection::Parameter,
     failure::Failure,
@@ -19,9 +19,14 @@ const LOOKUPS_MAX: usize = 1024;
 /// The largest value that PostgreSQL stores.
 const VALUE_BYTES_MAX: i32 = 1 << 30;
 
+/// One plan serves all batches and table sizes.
+const PLANNING: &str = "
+    SET LOCAL plan_cache_mode = force_generic_plan; SET LOCAL enable_sort = off; SET LOCAL jit = off";
+/// Only the primary key yields the inner order without a sort. With `id = wanted.id` and the statistics of a nearly
+/// empty table, the planner takes the index on `expires`, and scans all replies for each id.
 const REPLIES: &str = "
     SELECT (SELECT substr(reply, 1, bytes_max) FROM qmesh_replies
-        WHERE store = $1 AND key = wanted.key AND id = wanted.id)
+        WHERE store = $1 AND key = wanted.key AND id BETWEEN wanted.id AND wanted.id ORDER BY id)
     FROM unnest($2, $3, $4) WITH ORDINALITY AS wanted (key, id, bytes_max, number) ORDER BY number";
 
 pub(super) struct Lookups {
@@ -95,7 +100,11 @@ impl Lookups {
         let lane =
             if !link.is_idle(Lane::Second) && link.is_idle(Lane::First) { Lane::First } else { Lane::Second };
         let options = Options { lane, settings: PLANNING, ..Options::READ };
-        let rows = link.query(options, REPLIES, parameters).await?;
+        let rows =
+            link.run(options, |connection| async move {
+                connection.commit_with_prepared(REPLIES, parameters).await
+            })
+            .await?;
         Ok(rows.iter().map(|row| bytes(row, 0)).collect::<Result<_, _>>()?)
     }
 }

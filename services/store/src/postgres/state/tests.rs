@@ -238,7 +238,7 @@ async fn large_commits_are_split_and_prepared_only_without_a_pooler() {
     let (pooler, direct) = (Pooler::start(&server, 1), server.url());
     let tls = format!("postgres://qmesh@127.0.0.1:{}/postgres?sslmode=require", server.port());
     let disabled = format!("{direct} prepared_statements=disable");
-    for (url, prepared) in [(direct, 2), (tls, 2), (disabled, 0), (pooler.url(), 0)] {
+    for (url, prepared) in [(direct, 3), (tls, 3), (disabled, 0), (pooler.url(), 0)] {
         let table = open(&url).await;
         table.list("", 1).await.unwrap();
         // Some of these records are too large for the result of their claims.
@@ -296,4 +296,27 @@ async fn long_backups_outlast_the_timeouts_of_the_server_and_an_export_blocks_no
     let export = async { table.export(&sender).await.map(|()| sender.finish()).unwrap() };
     let exported = tokio::join!(receive, export).0;
     assert!(exported.len() == all.len() && all.iter().all(|row| exported.contains(row)));
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_lookup_reads_only_its_rows_with_the_statistics_of_a_small_table() {
+    let server = Server::start();
+    let table = open(&server.url()).await;
+    let insert = |ids| {
+        let columns = format!("{}, 'a', n::text::bytea, 1, 'x'", table.store);
+        server.sql(&format!("INSERT INTO qmesh_replies SELECT {columns} FROM generate_series({ids}) AS n"));
+    };
+    insert("0, 0");
+    server.sql("ALTER TABLE qmesh_replies SET (autovacuum_enabled = off); ANALYZE qmesh_replies");
+    assert_eq!(table.reply("a", "7").await.unwrap(), None);
+    insert("1, 9999");
+    assert_eq!(table.reply("a", "7").await.unwrap(), Some("x".into()));
+    drop(table);
+    let count = |sum: &str| {
+        let query = format!("SELECT {sum} FROM pg_stat_user_tables WHERE relname = 'qmesh_replies'");
+        server.query(&query).parse::<u32>().unwrap()
+    };
+    eventually(PATIENCE, "the statistics are reported", async || count("idx_scan") >= 2).await;
+    assert_eq!(count("seq_tup_read + idx_tup_fetch"), 1);
 }
