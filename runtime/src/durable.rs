@@ -43,6 +43,7 @@ mod activation;
 mod admin;
 mod backup;
 mod barrier;
+mod burst;
 mod catalog;
 mod confirmation;
 mod context;

@@ -24,7 +24,7 @@ impl Confirmation {
         *self = Self { sent: Some(sent), round_trip: sent.at.elapsed(), earlier_round_trip: self.round_trip };
     }
 
-    /// Whether a successor has not had the two round trips in which it claims the entity and stores a reply.
+    /// Whether it was sent within the last two round trips. No guarantee rests on this; see [`lookup`](super::lookup).
     pub(super) fn is_recent(&self, now_ms: u64) -> bool {
         let Some(sent) = self.sent else { return false };
         let age = sent.at.elapsed().max(Duration::from_millis(now_ms.saturating_sub(sent.unix_ms)));

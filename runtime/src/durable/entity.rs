@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::DropGuard;
 
 use super::{
+    burst::Burst,
     confirmation::{Confirmation, Sent},
     definition::Mistake,
     held::HeldReply,
@@ -66,8 +67,7 @@ pub(super) struct Inner {
     /// The number of commits that are queued or in flight.
     commits: u8,
     pub(super) confirmation: Confirmation,
-    /// The time that the last lookup of replies took.
-    pub(super) lookup_time: Duration,
+    pub(super) burst: Burst,
     /// The replies that the store does not have yet, by id.
     pub(super) unstored: BTreeMap<String, Bytes>,
     /// The timer of the next reminder, and its due time.
@@ -221,6 +221,10 @@ impl Source for Entity {
         &self.key
     }
 
+    fn is_growing(&self) -> bool {
+        self.inner.lock().burst.delays_commit()
+    }
+
     fn take(self: Arc<Self>) -> Option<(Action, Completion)> {
         let mut inner = self.inner.lock();
         let NextCommit { is_changed, replies, rows, clears_rows, held, .. } = std::mem::take(&mut inner.next);
@@ -270,6 +274,9 @@ impl Drop for InFlight {
         let Self { entity, turn, sent, reply_ids, held, result } = self;
         if result.is_err() {
             entity.discard();
+        }
+        if !held.is_empty() {
+            entity.inner.lock().burst.released = held.len();
         }
         held.drain(..).for_each(|reply| reply.release(result.clone()));
         let mut inner = entity.inner.lock();

@@ -1,15 +1,18 @@
 //! Finds the stored replies of a call, with one request for all queued calls of its entity.
 //!
-//! A lookup runs between two turns, and each turn records its own replies. So what an activation has read is
-//! outdated only if it has been fenced. It cannot commit then, but its handlers could repeat other effects. A call
-//! therefore relies on the lookup of an earlier one only while commits keep confirming the claim.
+//! A handler starts only if a lookup that began after its call's arrival has found no reply. A lookup runs between
+//! two turns, and each turn records its own replies. So an absence is outdated only if the activation has been
+//! fenced, and its successor has answered a duplicate while this call was in flight. No lookup can exclude that, and
+//! the fenced turn is never stored. To keep such turns rare, a call relies on the lookup of an earlier one only while
+//! commits keep confirming the claim.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{
+    burst::BURST_CHECK,
     entity::Entity,
     read_ahead::{READ_AHEAD_BYTES_MAX, Read},
     store::StoreError,
@@ -38,6 +41,10 @@ pub(super) async fn find(entity: &Arc<Entity>, ids: &[String]) -> Result<Vec<Opt
             unknown.push(id.clone());
         }
     }
+    {
+        let burst = &mut entity.inner.lock().burst;
+        burst.unused_ids = burst.unused_ids.saturating_sub(ids.len());
+    }
     let mut looked_up = read_with_queued(entity, &unknown).await?.into_iter();
     if let Some(failure) = entity.gate.store_failure() {
         return Err(failure.with_outcome(Outcome::NotExecuted));
@@ -60,7 +67,7 @@ async fn is_confirmed(entity: &Entity) -> bool {
     let is_recent = || entity.inner.lock().confirmation.is_recent(entity.service.now());
     let is_worth_waiting = {
         let inner = entity.inner.lock();
-        inner.confirmation.round_trip < 2 * inner.lookup_time
+        inner.confirmation.round_trip < 2 * inner.burst.lookup_time
     };
     entity.gate.changed(|| !is_worth_waiting || is_recent() || entity.is_settled()).await;
     is_recent()
@@ -72,6 +79,7 @@ async fn read_with_queued(entity: &Arc<Entity>, own: &[String]) -> Result<Vec<Re
         return Ok(Vec::new());
     }
     let Entity { service, key, reads, .. } = &**entity;
+    wait_for_burst(entity).await;
     let mut ids = own.to_vec();
     let lookup = {
         let inner = entity.inner.lock();
@@ -84,7 +92,7 @@ async fn read_with_queued(entity: &Arc<Entity>, own: &[String]) -> Result<Vec<Re
     }
     let started = Instant::now();
     let replies = service.table()?.replies(key, &ids, READ_AHEAD_BYTES_MAX + 1).await;
-    entity.inner.lock().lookup_time = started.elapsed();
+    entity.inner.lock().burst.end_lookup(started.elapsed(), ids.len() - own.len());
     let replies = replies.map_err(|why| service.read_failed(&why))?;
     if replies.len() != ids.len() {
         return Err(service.read_failed(&StoreError::new("`Table::replies` must return one entry per id")));
@@ -96,4 +104,18 @@ async fn read_with_queued(entity: &Arc<Entity>, own: &[String]) -> Result<Vec<Re
         results.push(read);
     }
     Ok(results)
+}
+
+/// Waits briefly while further calls keep arriving.
+async fn wait_for_burst(entity: &Entity) {
+    let Some(deadline) = entity.inner.lock().burst.begin_lookup() else { return };
+    let mut last_arrival = entity.reads.last_arrival();
+    while Instant::now() < deadline {
+        sleep(BURST_CHECK).await;
+        let latest = entity.reads.last_arrival();
+        if latest <= last_arrival {
+            break;
+        }
+        last_arrival = latest;
+    }
 }

@@ -95,6 +95,19 @@ impl EntityReads {
         self.read_ahead.sequence.fetch_add(1, Relaxed)
     }
 
+    /// The sequence number of the entity's latest queued call.
+    pub(super) fn last_arrival(&self) -> u64 {
+        let entries = self.read_ahead.entries.lock();
+        let mut latest = 0;
+        for ((key, _), entry) in entries.range(self.place("")..) {
+            if *key != self.key {
+                break;
+            }
+            latest = latest.max(entry.last_arrival);
+        }
+        latest
+    }
+
     pub(super) fn record_found(&self, id: &str, reply: &Bytes) {
         self.record(id, Read::of(reply.clone()));
     }

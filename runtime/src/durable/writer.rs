@@ -1,6 +1,6 @@
 //! Group commit: one loop sends the waiting operations of all entities to the store together.
 //!
-//! Operations keep their order, so a claim sees the last commits of the entity's previous activation.
+//! The operations on a key keep their order, so a claim sees the last commits of the entity's previous activation.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -12,10 +12,14 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::sleep,
+};
 
 use super::{
     barrier::Barrier,
+    burst::BURST_CHECK,
     store::{Action, Applied, Operation, StoreError, Table},
 };
 use crate::service::{COMMIT_OPERATIONS_MAX, StoreStatus};
@@ -30,6 +34,11 @@ pub(super) type Completion = Box<dyn FnOnce(Result<Applied, StoreError>) + Send>
 pub(super) trait Source: Send + Sync {
     fn key(&self) -> &Arc<str>;
     fn take(self: Arc<Self>) -> Option<(Action, Completion)>;
+
+    /// Whether the operation is about to cover further turns. That lasts only for a moment.
+    fn is_growing(&self) -> bool {
+        false
+    }
 }
 
 /// The sources that wait for the writer. Each activation adds at most two.
@@ -86,13 +95,13 @@ impl Queue {
         Writer(self)
     }
 
-    /// Takes the next operations, up to the first that repeats a key.
+    /// Takes the first operation of each key. A reload queues a release and a claim, so stopping at a repeated key
+    /// would cost one commit for each entity.
     fn take(&self) -> (Vec<Operation>, Vec<Completion>) {
         let (mut operations, mut completions, mut keys, mut bytes) = (vec![], vec![], BTreeSet::new(), 0);
+        let mut skipped = 0;
         while operations.len() < COMMIT_OPERATIONS_MAX && bytes < BATCH_BYTES {
-            let is_new = |source: &mut Arc<dyn Source>| keys.insert(Arc::clone(source.key()));
-            let next = self.waiting.lock().as_mut().and_then(|waiting| waiting.pop_front_if(is_new));
-            let Some(source) = next else { break };
+            let Some(source) = self.remove_with_new_key(&mut keys, &mut skipped) else { break };
             self.length.fetch_sub(1, Relaxed);
             let key = Arc::clone(source.key());
             let Some((action, complete)) = source.take() else { continue };
@@ -107,6 +116,29 @@ impl Queue {
         (operations, completions)
     }
 
+    /// Removes the first source after the `skipped` ones whose key is not in `keys`, and updates both.
+    fn remove_with_new_key(
+        &self,
+        keys: &mut BTreeSet<Arc<str>>,
+        skipped: &mut usize,
+    ) -> Option<Arc<dyn Source>> {
+        let mut waiting = self.waiting.lock();
+        let waiting = waiting.as_mut()?;
+        while !keys.insert(Arc::clone(waiting.get(*skipped)?.key())) {
+            *skipped += 1;
+        }
+        waiting.remove(*skipped)
+    }
+
+    /// Whether a delay would enlarge the next commit, and hold up no other entity.
+    fn is_worth_delaying(&self) -> bool {
+        let only = match &*self.waiting.lock() {
+            Some(waiting) if waiting.len() == 1 => Arc::clone(&waiting[0]),
+            _ => return false,
+        };
+        only.is_growing()
+    }
+
     fn is_empty(&self) -> bool {
         self.waiting.lock().as_ref().is_none_or(VecDeque::is_empty)
     }
@@ -117,6 +149,9 @@ impl Writer<'_> {
         loop {
             while self.0.is_empty() {
                 self.0.added.notified().await;
+            }
+            while self.0.is_worth_delaying() {
+                sleep(BURST_CHECK).await;
             }
             let _pass = self.0.barrier.pass().await;
             let (operations, completions) = self.0.take();

@@ -169,3 +169,27 @@ fn a_child_replays_with_a_set_in_another_order_but_not_with_a_swapped_tuple() {
         assert!(why.contains("`pair`"), "{why}");
     });
 }
+
+#[test]
+#[ignore = "a measurement; `tests/long lookups` runs it"]
+fn thousands_of_children_call_one_entity_with_a_distant_database() {
+    async fn parent(flow: &mut Flow, count: u32) -> Result<String, Stop> {
+        let children =
+            flow.all("each", 0..count, async |flow, number| flow.child("part", CHILD, &number).await);
+        Ok(children.await?.len().to_string())
+    }
+    async fn child(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        Ok(flow.call("add", ledger(flow).add("x")).await?.to_string())
+    }
+    simulate(async || {
+        let site = Site::new(1, 0, || vec![MAIN.server(parent), CHILD.server(child)]).await;
+        site.store.set_latency(SECOND / 100);
+        let run = site.start("a", 2000).await;
+        let started = tokio::time::Instant::now();
+        assert_eq!(end(&run).await, "2000");
+        println!("2,000 children: {:?}", started.elapsed());
+        // One round trip for each call would take 40 s, and outlast the calls' timeouts.
+        assert!(started.elapsed() < 10 * SECOND);
+        assert_eq!(site.lines("a").await.len(), 2000);
+    });
+}

@@ -1,6 +1,7 @@
 //! Lookups of idempotency keys and deliveries share round trips, and never miss a stored reply.
 
 use std::{
+    cell::Cell,
     ops::Range,
     path::PathBuf,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
@@ -25,6 +26,11 @@ use tokio::{
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 
+thread_local! {
+    /// An effect that no gate holds back.
+    static RUNS: Cell<u64> = const { Cell::new(0) };
+}
+
 #[qmesh::service(name = "test.Tally")]
 trait Tally {
     async fn add(&mut self) -> u64;
@@ -35,6 +41,9 @@ trait Tally {
     async fn deliver(&mut self, cx: &Context, to: String);
     /// Ends the activation, but not its queue.
     async fn reload(&mut self, cx: &Context);
+    #[oneway]
+    async fn reload_unanswered(&mut self, cx: &Context);
+    async fn add_and_count_run(&mut self) -> u64;
     async fn total(&self) -> u64;
 }
 
@@ -67,6 +76,15 @@ impl Tally for Total {
 
     async fn reload(&mut self, cx: &Context) {
         cx.discard_entity();
+    }
+
+    async fn reload_unanswered(&mut self, cx: &Context) {
+        cx.discard_entity();
+    }
+
+    async fn add_and_count_run(&mut self) -> u64 {
+        RUNS.set(RUNS.get() + 1);
+        self.add().await
     }
 
     async fn total(&self) -> u64 {
@@ -199,6 +217,84 @@ async fn a_queued_call_does_not_run_after_a_successor_has_answered_it() {
     );
     assert_eq!([queued, repeated], [Ok(4), Ok(4)]);
     assert_eq!(first.by_key("other").total().await, Ok(1));
+}
+
+/// Runs `test` at each phase of the lookups and commits of a busy activation. The second client reaches a successor,
+/// which is next to the store.
+async fn with_near_successor(test: impl AsyncFn(&TallyClient, &TallyClient, &str)) {
+    let store = MemoryStore::new();
+    let (_mesh, first) = start(&store).await;
+    let (_other_mesh, second) = start(&store).await;
+    assert_eq!(second.total().await, Ok(0));
+    for phase in 0..10 {
+        let key = format!("phase-{phase}");
+        let first = first.by_key(&key);
+        let keys = AtomicU64::new(0);
+        store.set_latency(ROUND_TRIP / 2);
+        let interfere = async {
+            sleep(6 * ROUND_TRIP + ROUND_TRIP * phase / 5).await;
+            // The requests that the first activation has in flight stay slow.
+            store.set_latency(Duration::ZERO);
+            test(&first, &second.by_key(&key), &key).await;
+        };
+        tokio::join!(biased; time(&first, 4, 5, Some(&keys)), interfere);
+        assert_eq!(first.total().await, Ok(21));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_repeat_of_an_answered_call_never_runs_however_near_the_successor_is() {
+    with_near_successor(async |first, second, key| {
+        let answer = second.add_and_count_run().idempotency_key(key).await.unwrap();
+        let runs = RUNS.get();
+        assert!(runs > 0);
+        assert_eq!(first.add_and_count_run().idempotency_key(key).await, Ok(answer));
+        assert_eq!(RUNS.get(), runs);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn duplicates_in_flight_at_two_activations_have_one_change_and_one_response() {
+    with_near_successor(async |first, second, key| {
+        let answers =
+            tokio::join!(biased; first.add().idempotency_key(key), second.add().idempotency_key(key));
+        assert_eq!(answers.0.unwrap(), answers.1.unwrap());
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_shares_one_lookup_and_one_commit() {
+    let store = MemoryStore::new();
+    let (_mesh, tally) = start(&store).await;
+    add_all(&tally, 100..110).await;
+    add_all(&tally, 110..120).await;
+    let started = Instant::now();
+    let call = async |key: u64| {
+        sleep(Duration::from_millis(key.min(1))).await;
+        tally.stall(u64::from(key < 4)).idempotency_key(key.to_string()).await.unwrap();
+    };
+    join_all((0..10).map(call)).await;
+    assert!(started.elapsed() < 3 * ROUND_TRIP, "{:?}", started.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn entities_that_reload_one_after_the_other_share_commits() {
+    let store = MemoryStore::new();
+    let (_mesh, tally) = start(&store).await;
+    tally.total().await.unwrap();
+    let started = Instant::now();
+    let reload = async |key: u64| {
+        let entity = tally.by_key(&key.to_string());
+        entity.total().await.unwrap();
+        sleep(Duration::from_millis(key)).await;
+        // Without a reply to commit, the release and the next claim are adjacent.
+        entity.reload_unanswered().await.unwrap();
+        entity.total().await.unwrap();
+    };
+    join_all((0..60).map(reload)).await;
+    assert!(started.elapsed() <= 12 * ROUND_TRIP, "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
