@@ -1,10 +1,11 @@
 //! Checks that a store is the right one, for any service that has one.
 //!
 //! The node records the id of its store, which reveals a lost or replaced store. The store records its owner,
-//! which reveals another mesh.
+//! which reveals another mesh. A registry may record the store of each service, which reveals one on another node.
 
 mod owner;
 mod record;
+mod registry;
 
 use std::{
     fmt::Display,
@@ -34,6 +35,9 @@ use crate::{
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum attempts to record a store's owner while other nodes change it.
 const OWNER_SWAPS_MAX: usize = 8;
+/// What to do about a store while the service has another one.
+const OTHER_STORE_ADVICE: &str = "run the service only where its store is, give all nodes the same \
+                                  --state-store, or give up the other store's state";
 
 /// Guards the store of one service, across restarts of that service. Not a stable API.
 pub struct StoreGuard {
@@ -170,27 +174,59 @@ impl StoreGuard {
         if self.earlier(&current).await?.is_some_and(|it| it.location == current.location && it.id != id) {
             let mut why = format!("the store that this node had is missing or was replaced ({location})");
             let mut advice = "stop the node and put that store back, or accept the loss and import a backup";
-            if self.is_file_of_program(&current) {
+            if self.is_registered_file(&current) {
                 why.push_str(", or another node has the service's store");
-                advice = "run the service only where its file is, give all hosts one PostgreSQL database with \
-                          --state-store, or give up the other file's state";
+                advice = OTHER_STORE_ADVICE;
             }
             self.refuse_unless(self.is_accepted(id), id, &why, advice)?;
         }
         Ok(Some(current))
     }
 
-    /// Records the store that has won a conflict, so that [`admit`](Self::admit) refuses `table` from now on.
-    /// Otherwise `qmesh up` could restart this program while the winner is down, and its file would take over.
-    pub(super) async fn yield_to(&self, winner: StoreId, table: &dyn Table) -> Result<(), StoreError> {
-        let record = StoreRecord::in_folder(winner, &table.location(), self.node.folder());
-        if self.is_file_of_program(&record) { self.remember(record).await } else { Ok(()) }
+    /// With the setting `register_stores`, refuses a store unless it is the service's first, or replaces that one at
+    /// the operator's request. Only a new file depends on an answer from the registry.
+    pub(super) async fn register(
+        &self,
+        current: &StoreRecord,
+        table: &dyn Table,
+        awaits_restore: bool,
+    ) -> Result<(), StoreError> {
+        let Self { node, service, .. } = self;
+        let id = current.id;
+        let is_known = self.record.lock().as_ref().is_some_and(|earlier| earlier.id == id);
+        if !node.state_store().registers
+            || (is_known && node.snapshot().endpoints(registry::SERVICE).is_empty())
+        {
+            return Ok(());
+        }
+        let replaces = awaits_restore || self.is_accepted(id);
+        match registry::register(node, service, id, replaces).await {
+            Ok((registered, _)) if registered == id => Ok(()),
+            Ok((registered, other)) => {
+                self.yield_to(registered, table).await?;
+                let why = format!("{other} has served it from another store, {registered}");
+                self.refuse_unless(false, id, &why, OTHER_STORE_ADVICE)
+            }
+            Err(why) if is_known || replaces || !self.is_registered_file(current) => {
+                tracing::warn!(target: "qmesh::store", service = &**service, why, "the store was not registered");
+                Ok(())
+            }
+            Err(why) => Err(StoreError::new(format!(
+                "a new file must be registered; run `qmesh up` on the first host, or restart with \
+                 `--accept-store {id}` if the service has no other store ({why})"
+            ))),
+        }
     }
 
-    /// Whether the store is a file, and `qmesh up` runs this node.
-    fn is_file_of_program(&self, record: &StoreRecord) -> bool {
-        record.location != StoreRecord::DATABASE
-            && self.node.state_store().variables.iter().any(|(name, _)| name == "QMESH_COPY")
+    /// Records the store that has won a conflict, so that [`admit`](Self::admit) refuses `table` from now on.
+    /// Otherwise this node could restart while the winner is down, and its file would take over.
+    pub(super) async fn yield_to(&self, winner: StoreId, table: &dyn Table) -> Result<(), StoreError> {
+        let record = StoreRecord::in_folder(winner, &table.location(), self.node.folder());
+        if self.is_registered_file(&record) { self.remember(record).await } else { Ok(()) }
+    }
+
+    fn is_registered_file(&self, record: &StoreRecord) -> bool {
+        record.location != StoreRecord::DATABASE && self.node.state_store().registers
     }
 
     async fn record_owner(&self, id: StoreId, store: &dyn Owned) -> Result<bool, StoreError> {

@@ -263,8 +263,14 @@ async fn run(
     status.report().conflict.map_or(Ok(()), Err)?;
     let unusable = |why| format!("its store cannot be used: {why}");
     guard.may_open().map_err(unusable)?;
-    let StateStore { location, variables, .. } = node.state_store();
-    let place = Place { service: name, folder: node.folder(), setting: location.as_deref(), variables };
+    let StateStore { location, variables, refuses_files, .. } = node.state_store();
+    let place = Place {
+        service: name,
+        folder: node.folder(),
+        setting: location.as_deref(),
+        variables,
+        allows_own_file: !refuses_files,
+    };
     if place.setting.is_some() && !store.uses_setting() {
         let why =
             "the setting `state_store` has no effect on this service, whose store is fixed in the program";
@@ -282,7 +288,8 @@ async fn run(
     let (service_name, store) = (&**name, table.location());
     let internal = node.serves_internal(name).then_some(true);
     tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, internal, "the store is open");
-    if node.state_store().awaits_restore && is_empty && id.get().is_none() {
+    let awaits_restore = node.state_store().awaits_restore && is_empty;
+    if awaits_restore && id.get().is_none() {
         pause::set_at_start(&*table).await.map_err(unusable)?;
     }
     let id = id.get_or_init(|| format!("{:016x}", table.id()));
@@ -291,6 +298,7 @@ async fn run(
         return Err(conflict.give_way(service, guard, &*table).await);
     }
     if let Some(record) = record {
+        guard.register(&record, &*table, awaits_restore).await.map_err(unusable)?;
         guard.remember(record).await.map_err(unusable)?;
     }
     if !service.indexes.is_empty() {

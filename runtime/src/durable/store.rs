@@ -38,6 +38,8 @@ pub struct Place<'a> {
     pub setting: Option<&'a str>,
     /// The process's environment variables, if `qmesh::run` has read the setting.
     pub variables: &'a [(OsString, OsString)],
+    /// The setting `state_files`: whether the state may be in `folder`, which no other instance shares.
+    pub allows_own_file: bool,
 }
 
 /// The entities of one service. Its methods run concurrently, and must time out by themselves. All times are

@@ -60,6 +60,10 @@ pub(crate) struct StateStore {
     pub(crate) accepted: Vec<u64>,
     /// Whether a service with an empty store starts paused.
     pub(crate) awaits_restore: bool,
+    /// The setting `register_stores`.
+    pub(crate) registers: bool,
+    /// Whether the setting `state_files` is off.
+    pub(crate) refuses_files: bool,
     /// Whether the mesh's CA ends with the process, so that it cannot keep a store.
     pub(crate) has_ephemeral_mesh: bool,
 }

@@ -38,6 +38,11 @@ pub struct NodeArgs {
     /// The log format.
     #[arg(long, value_enum, default_value = "text", value_name = "FORMAT", ignore_case = true)]
     pub log_format: LogFormat,
+    /// Include routine events about other nodes in a text log (default: true).
+    #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
+    #[arg(num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
+    #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
+    pub log_peers: bool,
     /// The settings file (default: qmesh.toml in this directory, if it exists). It has a key for each flag,
     /// with `_` for `-`. A variable such as QMESH_LISTEN overrides the file, and a flag overrides both.
     #[arg(long, env = "QMESH_CONFIG", hide_env_values = true, value_name = "FILE")]

@@ -109,6 +109,16 @@ pub struct Hosting {
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
     await_restore: bool,
+    /// Refuse a store if `qmesh up` on the first host knows another one for its service.
+    #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
+    #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
+    #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
+    register_stores: bool,
+    /// Let durable services keep their state in the data directory (default: true).
+    #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
+    #[arg(num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
+    #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
+    state_files: bool,
     /// Refuse all calls until the node has a policy: from its data directory, a peer or `qmesh policy apply`.
     #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
@@ -255,6 +265,8 @@ impl Plan<'_> {
             node = node.state_store(location.trim());
         }
         node.state_store.variables = store_variables().collect();
+        node.state_store.registers = hosting.register_stores;
+        node.state_store.refuses_files = !hosting.state_files;
         node = node.await_restore(hosting.await_restore);
         if hosting.require_policy {
             node = node.require_policy();

@@ -63,13 +63,13 @@ pub enum LogFormat {
 struct TimeOfDay;
 
 /// Formats info-level mesh events for a terminal, without their [`HIDDEN_FIELDS`]. Omits the start of internal
-/// services, and what `qmesh up` already logs, unless the filter has a debug level.
+/// services, and unwanted events about peers, unless the filter has a debug level.
 struct BriefFormat<E> {
     /// The formatter for all other lines.
     full: E,
     is_terminal: bool,
-    /// Whether `qmesh up` merges this log into its own, which already reports the same peers.
-    is_merged: bool,
+    /// The setting `log_peers`.
+    logs_peers: bool,
 }
 
 /// The filter in `RUST_LOG`. Other programs also read that variable, so an empty or invalid value counts as
@@ -82,7 +82,7 @@ pub fn filter_from_env() -> Option<String> {
 
 /// Installs the logger, unless the program already has one. An invalid `filter` is ignored; validate it with
 /// [`parse_filter`].
-pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
+pub fn install(filter: &str, format: LogFormat, logs_peers: bool, writer: BoxMakeWriter) -> Logs {
     let is_terminal = io::stderr().is_terminal();
     let writer = if is_terminal && format == LogFormat::Text {
         BoxMakeWriter::new(WrappedLog(writer))
@@ -97,12 +97,11 @@ pub fn install(filter: &str, format: LogFormat, writer: BoxMakeWriter) -> Logs {
         .log_internal_errors(false);
     match format {
         LogFormat::Text => {
-            let is_merged = env::var_os("QMESH_COPY").is_some();
             let log = log.compact().with_ansi(terminal::has_colours(&io::stderr())).with_target(false);
             install_subscriber(log.with_timer(TimeOfDay).map_event_format(|full| BriefFormat {
                 full,
                 is_terminal,
-                is_merged,
+                logs_peers,
             }))
         }
         LogFormat::Json => install_subscriber(log.json().with_ansi(false)),
@@ -183,8 +182,8 @@ where
     ) -> fmt::Result {
         let metadata = event.metadata();
         let is_info_event = metadata.target() == events::TARGET && *metadata.level() == Level::INFO;
-        let is_repeated = self.is_merged && is_info_event && has_value(event, "peer");
-        if (is_repeated || is_internal(event)) && LevelFilter::current() < LevelFilter::DEBUG {
+        let is_unwanted = !self.logs_peers && is_info_event && has_value(event, "peer");
+        if (is_unwanted || is_internal(event)) && LevelFilter::current() < LevelFilter::DEBUG {
             return Ok(());
         }
         if !self.is_terminal || !is_info_event {

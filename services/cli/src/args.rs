@@ -175,6 +175,10 @@ impl Command {
         Some(self.node_args()?.log_format)
     }
 
+    pub(crate) fn logs_peers(&self) -> bool {
+        self.node_args().is_none_or(|args| args.log_peers)
+    }
+
     /// The progress bars that the command draws on standard error.
     pub(crate) fn bars(&self) -> Option<MultiProgress> {
         if let Self::Demo(demo) = self { Some(demo.bars.clone()) } else { None }

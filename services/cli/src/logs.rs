@@ -34,7 +34,7 @@ pub(crate) fn install(args: &Args, settings: Option<&Settings>) -> Log {
         },
         |bars| BoxMakeWriter::new(move || AboveBars(bars.clone())),
     );
-    let filter = logs::install(filter.as_deref().unwrap_or(default), format, writer);
+    let filter = logs::install(filter.as_deref().unwrap_or(default), format, command.logs_peers(), writer);
     qmesh_terminal::exit::report_panics(format);
     Log { filter, buffer }
 }

@@ -40,6 +40,8 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("state_store"),
     Setting::fixed("accept_store"),
     Setting::fixed("await_restore"),
+    Setting::fixed("register_stores"),
+    Setting::fixed("state_files"),
     Setting::fixed("require_policy"),
     Setting::fixed("metrics"),
     #[cfg(feature = "websocket")]
@@ -55,6 +57,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::live("authorize"),
     Setting::live("log"),
     Setting::fixed("log_format"),
+    Setting::fixed("log_peers"),
 ];
 
 /// Where the value of a setting comes from.

@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     let (bars, output) = (args.demo.bars.clone(), args.output);
     let filter = logs::filter_from_env();
     let writer = BoxMakeWriter::new(move || AboveBars(bars.clone()));
-    let _logs = logs::install(filter.as_deref().unwrap_or(LOG_FILTER), output.into(), writer);
+    let _logs = logs::install(filter.as_deref().unwrap_or(LOG_FILTER), output.into(), true, writer);
     exit::report_panics(output.into());
     run(args).unwrap_or_else(|error| exit::report(&error, output))
 }

@@ -6,6 +6,7 @@ mod lines;
 mod log;
 mod network;
 mod node;
+mod registry;
 mod settings;
 mod sources;
 mod supervisor;

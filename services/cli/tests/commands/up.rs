@@ -245,6 +245,51 @@ async fn a_second_hosts_state_file_does_not_take_over_after_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn slow_a_moved_program_serves_neither_an_empty_nor_an_outdated_file() {
+    let procfile = format!("idle: sleep 300\nmaps: '{}' map serve", env!("CARGO_BIN_EXE_qmesh"));
+    let cellar = host_with(&procfile);
+    let attic = host_with(&procfile);
+    let stop = async |process: Subprocess| {
+        process.signal("TERM");
+        process.exited().await;
+    };
+    let is_served = |all: &Value| all.to_string().contains("replica.MapOwner");
+    let _idle = up(&cellar, &["idle", "--name=idler"]).await;
+    let first = up(&cellar, &["maps"]).await;
+    cellar.eventually(&["services"], is_served).await;
+    stop(first).await;
+
+    let invitation = cellar.json(&["ca", "invite", "attic", "--programs", "maps"]).await;
+    attic.json(&["join", invitation["token"].as_str().unwrap()]).await;
+    let mut empty = up(&attic, &[]).await;
+    let refusal = empty.wait_for_stdout("refuses a store: maps has served it from another store").await;
+    stop(empty).await;
+    let id = &refusal.split_once("--accept-store ").unwrap().1[..16];
+    let accepted = up(&attic, &["--accept-store", id]).await;
+    cellar.eventually(&["services"], is_served).await;
+    stop(accepted).await;
+
+    let mut outdated = up(&cellar, &["maps"]).await;
+    outdated.wait_for_stdout("refuses a store: maps.attic has served it from another store").await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn slow_a_new_state_file_waits_for_the_first_host() {
+    let cellar = Host::new();
+    let attic = host_with(&format!("maps: '{}' map serve", env!("CARGO_BIN_EXE_qmesh")));
+    let _without_registry = cellar.start(&["serve", "echo.Echo"]).await;
+    let invitation = cellar.json(&["ca", "invite", "attic", "--programs", "maps"]).await;
+    attic.json(&["join", invitation["token"].as_str().unwrap()]).await;
+    let mut second = up(&attic, &[]).await;
+    second.wait_for_stdout("a new file must be registered").await;
+    write(&cellar, "Procfile", "idle: sleep 300");
+    let _first = up(&cellar, &[]).await;
+    attic.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
+}
+
+#[tokio::test]
 async fn the_gateways_rules_apply_to_local_callers() {
     let host = host_with("idle: sleep 300");
     let node = host.start(&[&BARE[..], &["--gateway-allow=client/billing=*"]].concat()).await;

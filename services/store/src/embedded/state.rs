@@ -66,14 +66,10 @@ impl Store for Embedded {
         let path = self.path.clone().or_else(|| Some(place.folder?.join(state_file_name(place.service))));
         let path =
             path.ok_or_else(|| StoreError::new("the node has no data directory; use `Embedded::file`"))?;
-        // Copies with files of their own would race at each start, and the loser's state would vanish.
-        let is_further_copy = place.variables.iter().any(|(name, value)| {
-            name == "QMESH_COPY" && value.to_string_lossy().parse::<u16>().is_ok_and(|copy| copy > 1)
-        });
-        if self.path.is_none() && is_further_copy {
+        if self.path.is_none() && !place.allows_own_file {
             return Err(StoreError::new(
-                "only the first copy of a program has a state file; run one copy, or give `qmesh up` a \
-                 PostgreSQL database with --state-store",
+                "`state_files` is off, as only the first copy of a program has a state file; run one copy, or \
+                 give all a PostgreSQL database with --state-store",
             ));
         }
         if self.path.is_none() && !path.exists() {

@@ -238,6 +238,10 @@ impl Application {
             ("QMESH_NAME", node),
         ];
         variables.extend(own.map(|(name, value)| (name.to_owned(), Some(value.into()))));
+        if number > 1 {
+            // Otherwise the quickest copy would get the state, and be missing from a start with fewer copies.
+            variables.insert("QMESH_STATE_FILES".to_owned(), Some("false".into()));
+        }
         let launch = Launch { line: program.line.clone(), variables };
         Ok(ProgramCopy { program: program.name.clone(), name, launch })
     }

@@ -17,7 +17,10 @@ use qmesh_services::store::Configured;
 use qmesh_terminal::{exit::Problem, output::OutputFormat};
 use tokio::time::timeout;
 
-use super::application::{Application, ProgramCopy};
+use super::{
+    application::{Application, ProgramCopy},
+    registry::Registry,
+};
 use crate::{
     commands::{
         dev,
@@ -123,7 +126,15 @@ impl UpNode {
             telemetry: &process.telemetry,
             probes: &process.probes,
         };
-        let node = plan.start(|node| services.serve(node, node_name, copies)).await.map_err(Problem::from)?;
+        let registry = is_first_host.then(|| Registry::in_directory(&data_dir.path));
+        let serve = |node| {
+            let node = services.serve(node, node_name, copies);
+            if let Some(registry) = &registry { registry.serve(node) } else { node }
+        };
+        let node = plan.start(serve).await.map_err(Problem::from)?;
+        if let Some(registry) = registry {
+            registry.follow_mesh(&NodeRef::from(&node));
+        }
         let console = console::open(console, &node)?;
         let gateway = services.gateway.open(&node, trusts_loopback).await?;
         let summary =

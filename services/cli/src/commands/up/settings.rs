@@ -49,7 +49,9 @@ pub(super) fn for_programs(settings: &Settings, args: &NodeArgs) -> anyhow::Resu
             ("console" | "console_token_file", _) => {
                 variables.insert("QMESH_CONSOLE".to_owned(), Some("false".into()));
             }
-            (key, Origin::Flag) | (key @ "gossip", _) if !OF_ONE_NODE.contains(&key) => {
+            (key, Origin::Flag) | (key @ ("gossip" | "log_peers" | "register_stores"), _)
+                if !OF_ONE_NODE.contains(&key) =>
+            {
                 variables.insert(setting.variable(), value.as_ref().map(Into::into));
             }
             _ => {}
@@ -75,7 +77,13 @@ pub(super) fn defaults() -> Variables {
         let extended = env::join_paths(env::split_paths(&inherited).chain(own_dir));
         extended.unwrap_or(inherited)
     });
-    Variables::from([("PYTHONUNBUFFERED".to_owned(), Some(unbuffered)), ("PATH".to_owned(), search_path)])
+    Variables::from([
+        ("PYTHONUNBUFFERED".to_owned(), Some(unbuffered)),
+        ("PATH".to_owned(), search_path),
+        // This command's node reports the same peers.
+        ("QMESH_LOG_PEERS".to_owned(), Some("false".into())),
+        ("QMESH_REGISTER_STORES".to_owned(), Some("true".into())),
+    ])
 }
 
 /// Refuses the variables that would not have their effect if only the programs got them.

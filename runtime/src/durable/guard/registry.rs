@@ -1,0 +1,38 @@
+//! Asks the mesh's registry, which `qmesh up` serves, for the store of a service.
+
+use std::{sync::Arc, time::Duration};
+
+use serde_json::{Value, json};
+
+use super::record::StoreId;
+use crate::{
+    client::{JsonCall, call_json},
+    codec::Json,
+    node::NodeInner,
+    telemetry::Trace,
+};
+
+pub(super) const SERVICE: &str = "qmesh.Stores";
+/// How long one start of a service waits for the registry.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Registers a store, unless the service has another one. Returns the registered store, and the node that had it.
+pub(super) async fn register(
+    node: &Arc<NodeInner>,
+    service: &str,
+    id: StoreId,
+    replaces: bool,
+) -> Result<(StoreId, String), String> {
+    let arguments = json!({ "service": service, "id": id.to_string(), "replaces": replaces });
+    let arguments = Json::of(&arguments).map_err(|why| why.to_string())?;
+    let call = JsonCall { timeout: Some(REGISTRY_TIMEOUT), ..JsonCall::new(SERVICE, "register", &arguments) };
+    let reply =
+        Box::pin(call_json(node, None, call, Trace::Undecided)).await.map_err(|why| why.to_string())?;
+    parse(&reply).ok_or_else(|| "its response is malformed".to_owned())
+}
+
+fn parse(reply: &Json) -> Option<(StoreId, String)> {
+    let entry = reply.read::<Value>().ok()?;
+    let id = u64::from_str_radix(entry["id"].as_str()?, 16).ok()?;
+    Some((StoreId(id), entry["node"].as_str()?.to_owned()))
+}
