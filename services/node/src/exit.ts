@@ -5,6 +5,8 @@ import cluster from "node:cluster";
 import { process } from "./process.js";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
+/** A signal repeated within this time counts once: wrappers such as npm forward the one that their group gets. */
+const DUPLICATE_MS = 500;
 
 export interface Attached {
   isServing(): boolean;
@@ -38,14 +40,19 @@ function onIdle(): void {
 }
 
 async function onSignal(signal: NodeJS.Signals): Promise<void> {
-  // A second signal has its default effect.
+  const isFinal = process.listenerCount(signal) === 1;
+  const ignore = () => {};
+  if (isFinal) {
+    process.on(signal, ignore);
+    setTimeout(() => process.off(signal, ignore), DUPLICATE_MS).unref();
+  }
+  // A later signal has its default effect.
   for (const name of SIGNALS) process.off(name, onSignal);
-  const isFinal = process.listenerCount(signal) === 0;
   const wasServing = [...attached].some((session) => session.isServing());
   await Promise.allSettled([...attached].map((session) => session.leave(isFinal)));
   if (!isFinal) return;
   // A signal is how a server ends, but it interrupts a script.
   if (wasServing) process.exit();
   removeListeners();
-  process.kill(process.pid, signal);
+  process.off(signal, ignore).kill(process.pid, signal);
 }

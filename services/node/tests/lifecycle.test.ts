@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { readdirSync } from "node:fs";
 import process from "node:process";
 import { test } from "node:test";
+import { clearInterval, setInterval } from "node:timers";
 
 import { client, configure, leave } from "@qmesh/node";
 
@@ -50,6 +51,22 @@ test("signals let handlers finish, and leave a program's own listener in charge"
     assert.equal(await call, "finished");
     assert.equal(await worker.exited, code);
   }
+});
+
+test("a repeated signal ends the drain only after half a second", async (t) => {
+  const dataDir = temporaryDirectory();
+  configure({ dataDir, name: "worker" });
+  t.after(leave);
+  const worker = start(t, "programs/worker.js", [], { QMESH_DATA_DIR: dataDir });
+  await worker.says("ready");
+  const failed = assert.rejects(client(Probe).wait());
+  await worker.says("waiting");
+  const began = Date.now();
+  const signals = setInterval(() => worker.child.kill("SIGTERM"), 20);
+  t.after(() => clearInterval(signals));
+  assert.equal(await worker.exited, "SIGTERM");
+  assert.ok(Date.now() - began >= 500);
+  await failed;
 });
 
 for (const transport of ["unix", "tcp"]) {

@@ -60,6 +60,20 @@ def test_a_signal_lets_calls_finish_and_ends_the_node(site: Site, number: int, f
 
 
 @pytest.mark.usefixtures("caller")
+def test_a_repeated_sigterm_ends_the_drain_only_after_half_a_second(site: Site) -> None:
+    worker, _ = site.worker()
+    call = _blocking.submit(qmesh.client(Process).wait("never"))
+    assert line_of(worker) == "waiting"
+    began = time.monotonic()
+    while worker.poll() is None:
+        worker.terminate()
+        time.sleep(0.02)
+    assert worker.returncode == -signal.SIGTERM
+    assert 0.5 <= time.monotonic() - began < PATIENCE_SECONDS
+    assert isinstance(call.exception(), qmesh.Failure)
+
+
+@pytest.mark.usefixtures("caller")
 def test_a_worker_that_is_killed_in_mid_turn_commits_nothing_and_leaves_no_orphan(site: Site) -> None:
     (first, node), counter = site.worker(), qmesh.client(Counter, key="a")
     assert qmesh.wait(counter.add()) == 1

@@ -5,6 +5,7 @@ import contextlib
 import signal
 import sys
 import threading
+import time
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -16,6 +17,9 @@ from ._invocation import Offer
 from ._messages import ConsumerOffer
 from ._services import ServiceOffer
 from ._settings import Setting
+
+# A signal that is repeated within this time counts once: wrappers such as npm forward the one that their whole group gets.
+_DUPLICATE_SECONDS = 0.5
 
 
 @dataclass(frozen=True)
@@ -102,25 +106,29 @@ def _exit_on_sigterm() -> Iterator[None]:
     if task is None or threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
         yield
         return
-    is_terminated, worker = False, _worker.current()
+    terminated_at: float | None = None
+    worker = _worker.current()
 
     def terminate(number: int, frame: object) -> None:
-        nonlocal is_terminated
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        nonlocal terminated_at
+        is_repeated = terminated_at is not None
+        if terminated_at is not None and time.monotonic() - terminated_at < _DUPLICATE_SECONDS:
+            return
+        terminated_at = time.monotonic()
         # A forked child inherits this handler, but not the worker.
-        if task.done() or not worker.is_registered():
+        if is_repeated or task.done() or not worker.is_registered():
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
             signal.raise_signal(signal.SIGTERM)
-        is_terminated = True
         task.get_loop().call_soon_threadsafe(task.cancel)
 
     signal.signal(signal.SIGTERM, terminate)
     try:
         yield
     except asyncio.CancelledError:
-        if not is_terminated:
+        if terminated_at is None:
             raise
     finally:
         if signal.getsignal(signal.SIGTERM) is terminate:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    if is_terminated:
+    if terminated_at is not None:
         raise SystemExit(0)
