@@ -5,12 +5,14 @@
 //!
 //! - `turn_times`: the inbox of a service or an entity, or the queue for a permit
 //! - `commit_times`: the queue of a durable service's store
-//! - `backlog`: behind concurrent handlers, in a worker, another server or a connection pool. `trend` detects
-//!   such a queue, and `backlogs` keeps one estimator per method
+//! - `backlog`: behind concurrent handlers, in a worker, another server or a connection pool. `trend` and
+//!   `demand` detect such a queue, `admission` limits it, and `backlogs` keeps one estimator per method
 
+mod admission;
 mod backlog;
 pub(super) mod backlogs;
 pub(super) mod commit_times;
+mod demand;
 pub(super) mod running;
 mod trend;
 pub(super) mod turn_times;

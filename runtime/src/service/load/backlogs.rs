@@ -26,6 +26,8 @@ pub(in crate::service) struct Backlogs {
 
 #[derive(Debug)]
 struct Estimates {
+    /// The zero of the backlogs' times.
+    epoch: Instant,
     whole: Backlog,
     /// An entry keeps its index while it has running calls.
     classes: Vec<(Class, Backlog)>,
@@ -36,7 +38,8 @@ struct Estimates {
 pub(super) struct Ticket {
     index: usize,
     in_class: Started,
-    pub(super) in_whole: Started,
+    in_whole: Started,
+    pub(super) at: Instant,
 }
 
 /// Calls that are expected to wait in the same queue.
@@ -57,8 +60,10 @@ impl Backlogs {
     /// The longest queue time of any class.
     pub(in crate::service) fn queue_time(&self, now: Instant) -> Duration {
         let estimates = self.estimates.lock();
-        let backlogs = estimates.iter().flat_map(|estimates| estimates.all());
-        backlogs.filter_map(|backlog| backlog.queue_time(now)).max().unwrap_or_default()
+        let Some(estimates) = estimates.as_deref() else { return Duration::ZERO };
+        let now = estimates.seconds(now);
+        let longest = estimates.all().filter_map(|backlog| backlog.queue_time(now)).fold(0.0, f64::max);
+        Duration::from_secs_f64(longest)
     }
 
     /// As [`Backlog::refusal`].
@@ -72,8 +77,10 @@ impl Backlogs {
     ) -> Option<Duration> {
         let mut estimates = self.estimates.lock();
         let estimates = estimates.as_deref_mut()?;
+        let now = estimates.seconds(now);
+        let remaining = remaining.as_secs_f64();
         self.may_shed.store(estimates.all().any(|backlog| backlog.is_shedding(now)), Relaxed);
-        let Estimates { whole, classes } = estimates;
+        let Estimates { whole, classes, .. } = estimates;
         let index = index_of(classes, class, now);
         let has_few_classes = classes.len() < PROBED_CLASSES_MAX;
         let (_, own) = &mut classes[index];
@@ -81,17 +88,23 @@ impl Backlogs {
         let shared = whole.refusal(key_bit, is_nested, remaining, now);
         let shared =
             shared.filter(|latency| !(may_be_exempt && own.is_faster_than(remaining.min(*latency), now)));
-        own.refusal(key_bit, is_nested, remaining, now).or(shared)
+        let latency = own.refusal(key_bit, is_nested, remaining, now).or(shared)?;
+        Duration::try_from_secs_f64(latency).ok()
     }
 
-    pub(super) fn start(&self, class: Class, key_bit: u64, remaining: Duration, now: Instant) -> Ticket {
+    pub(super) fn start(&self, class: Class, key_bit: u64, remaining: Duration, at: Instant) -> Ticket {
         let mut estimates = self.estimates.lock();
-        let Estimates { whole, classes } = &mut **estimates
-            .get_or_insert_with(|| Box::new(Estimates { whole: Backlog::new(now), classes: Vec::new() }));
+        let estimates = estimates.get_or_insert_with(|| {
+            Box::new(Estimates { epoch: at, whole: Backlog::new(0.0), classes: Vec::new() })
+        });
+        let now = estimates.seconds(at);
+        let remaining = remaining.as_secs_f64();
+        let Estimates { whole, classes, .. } = &mut **estimates;
         let index = index_of(classes, class, now);
         let (_, own) = &mut classes[index];
         let ticket = Ticket {
             index,
+            at,
             in_class: own.start(key_bit, remaining, now),
             in_whole: whole.start(key_bit, remaining, now),
         };
@@ -101,9 +114,21 @@ impl Backlogs {
         ticket
     }
 
+    /// Ends a call that failed or was cancelled before it was late.
+    pub(super) fn withdraw(&self, ticket: Ticket) {
+        let mut estimates = self.estimates.lock();
+        let Estimates { whole, classes, .. } = estimates.as_deref_mut().expect("the call has started");
+        let (_, own) = &mut classes[ticket.index];
+        own.withdraw();
+        whole.withdraw();
+    }
+
+    /// `finished_at` is `None` for a late call.
     pub(super) fn end(&self, ticket: Ticket, finished_at: Option<Instant>) {
         let mut estimates = self.estimates.lock();
-        let Estimates { whole, classes } = estimates.as_deref_mut().expect("the call has started");
+        let estimates = estimates.as_deref_mut().expect("the call has started");
+        let finished_at = finished_at.map(|now| estimates.seconds(now));
+        let Estimates { whole, classes, .. } = estimates;
         let (_, own) = &mut classes[ticket.index];
         if let Some(now) = finished_at {
             own.finish(ticket.in_class, now);
@@ -116,12 +141,16 @@ impl Backlogs {
 }
 
 impl Estimates {
+    fn seconds(&self, now: Instant) -> f64 {
+        (now - self.epoch).as_secs_f64()
+    }
+
     fn all(&self) -> impl Iterator<Item = &Backlog> {
         self.classes.iter().map(|(_, backlog)| backlog).chain([&self.whole])
     }
 }
 
-fn index_of(classes: &mut Vec<(Class, Backlog)>, class: Class, now: Instant) -> usize {
+fn index_of(classes: &mut Vec<(Class, Backlog)>, class: Class, now: f64) -> usize {
     if let Some(index) = classes.iter().position(|(known, _)| *known == class) {
         return index;
     }

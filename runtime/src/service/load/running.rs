@@ -47,9 +47,13 @@ impl Drop for RunningCall<'_> {
     fn drop(&mut self) {
         let now = Instant::now();
         let deadline = self.context.deadline().unwrap_or(now);
-        let is_in_time = deadline - now > (deadline - self.ticket.in_whole.at) / LATE_DIVISOR;
-        let has_finished = is_in_time && !self.has_failed && !self.context.is_cancelled();
-        self.context.core().shedder.backlogs.end(*self.ticket, has_finished.then_some(now));
+        let is_in_time = deadline - now > (deadline - self.ticket.at) / LATE_DIVISOR;
+        let backlogs = &self.context.core().shedder.backlogs;
+        if is_in_time && (self.has_failed || self.context.is_cancelled()) {
+            backlogs.withdraw(*self.ticket);
+        } else {
+            backlogs.end(*self.ticket, is_in_time.then_some(now));
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     cell::Cell,
     cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
+    collections::{BTreeMap, BinaryHeap, VecDeque},
     time::Duration,
 };
 
@@ -55,7 +55,7 @@ fn simulate(load: Load, rate: &dyn Fn(f64) -> f64, work: &dyn Fn(f64, f64) -> f6
         let now = begin + Duration::from_secs_f64(time);
         while let Some(entry) = ends.first_entry().filter(|entry| entry.key().0 <= now) {
             let ((end, _), ticket) = entry.remove_entry();
-            backlogs.end(ticket, (end < ticket.in_whole.at + TIMEOUT * 11 / 12).then_some(end));
+            backlogs.end(ticket, (end < ticket.at + TIMEOUT * 11 / 12).then_some(end));
         }
         let class = Class { method: 0, route: hash(1) % load.routes };
         if backlogs.refusal(class, 1, load.is_nested, TIMEOUT, now).is_some() {
@@ -199,4 +199,59 @@ fn an_estimate_outlasts_a_gap_in_the_calls() {
     };
     let admitted = (0..40).filter_map(admit).count();
     assert!((5..10).contains(&admitted), "{admitted}");
+}
+
+#[test]
+fn a_dependency_that_slows_down_causes_no_rejections() {
+    let slowing: [fn(f64, f64) -> f64; 4] = [
+        |time, _| (0.05 + 0.8 * (time % 7.0)).min(0.85),
+        |time, random| if time % 7.0 < 4.0 { 0.1 * random } else { 0.9 * random },
+        |time, random| if time % 7.0 < 4.0 { 0.1 * random } else { 0.6 + 0.3 * random },
+        |time, random| 0.45 + 0.35 * time.sin() + 0.1 * random,
+    ];
+    for (index, work) in slowing.iter().enumerate() {
+        assert_eq!(RATES.map(|rate| simulate(UNLIMITED, &rate, work).rejected), [0; 3], "case {index}");
+    }
+}
+
+#[test]
+fn rejections_stop_after_one_timeout_if_no_call_is_late() {
+    // Until the latency levels off, this is exactly what one overloaded thread looks like.
+    let counts = simulate(UNLIMITED, &|_| 80.0, &|time, _| (0.05 + 3.0 * time).min(0.6));
+    assert!((1..=80).contains(&counts.rejected), "{counts:?}");
+}
+
+#[test]
+fn uneven_work_does_not_collapse_a_busy_server() {
+    for threads in [4, 16, 64] {
+        let capacity = threads as f64 / 0.2;
+        let rate = |time| capacity * if time < 5.0 { 0.5 } else { 4.0 };
+        let counts = simulate(Load { threads, ..UNLIMITED }, &rate, &|_, random| -0.2 * random.ln());
+        assert!(f64::from(counts.answered) >= 0.75 * capacity * (SECONDS - 2.5), "{threads}: {counts:?}");
+    }
+}
+
+#[test]
+fn consumers_that_poll_in_turn_are_not_rejected_when_jobs_become_rare() {
+    for longest_poll in [TIMEOUT / 2, TIMEOUT * 85 / 100, TIMEOUT] {
+        let backlogs = Backlogs::default();
+        let class = Class { method: 0, route: 0 };
+        let mut now = Instant::now();
+        let mut next_polls = BinaryHeap::from(vec![Reverse(now); 30]);
+        let mut polls = VecDeque::<Ticket>::new();
+        for tick in 0..2000 {
+            now += TIMEOUT / 250;
+            while next_polls.peek().is_some_and(|due| due.0 <= now) {
+                next_polls.pop();
+                assert_eq!(backlogs.refusal(class, 1, false, TIMEOUT, now), None, "{longest_poll:?}");
+                polls.push_back(backlogs.start(class, 1, TIMEOUT, now));
+            }
+            let has_job = tick < 750 || (tick < 1250 && tick % 20 == 0);
+            if polls.front().is_some_and(|poll| has_job || now - poll.at >= longest_poll) {
+                let poll = polls.pop_front().unwrap();
+                backlogs.end(poll, (now - poll.at < TIMEOUT * 11 / 12).then_some(now));
+                next_polls.push(Reverse(if has_job { now + TIMEOUT / 10 } else { now }));
+            }
+        }
+    }
 }
