@@ -11,6 +11,8 @@ const FADING: f64 = 0.95;
 pub(super) struct Demand {
     /// The most calls that have run at once since a call was late.
     peak: u64,
+    /// The peak is forgotten after a timeout with less than half as many calls.
+    peak_until: f64,
     steps: u32,
     rises_until: f64,
     /// The responses per second in the busiest recent timeout.
@@ -22,7 +24,15 @@ pub(super) struct Demand {
 
 impl Demand {
     pub(super) const fn new(now: f64) -> Self {
-        Self { peak: 0, steps: 0, rises_until: now, busiest: 0.0, responses: 0.0, counted_since: now }
+        Self {
+            peak: 0,
+            peak_until: now,
+            steps: 0,
+            rises_until: now,
+            busiest: 0.0,
+            responses: 0.0,
+            counted_since: now,
+        }
     }
 
     /// Whether this many calls per second are far fewer than before, as when callers wait for their responses.
@@ -36,6 +46,12 @@ impl Demand {
     }
 
     pub(super) fn record_start(&mut self, running: u64, timeout: f64, now: f64) {
+        if now > self.peak_until {
+            self.peak = running;
+        }
+        if 2 * running >= self.peak {
+            self.peak_until = now + timeout;
+        }
         if running > self.peak {
             let earlier_steps = if now < self.rises_until { self.steps } else { 0 };
             self.peak = running;

@@ -255,3 +255,16 @@ fn consumers_that_poll_in_turn_are_not_rejected_when_jobs_become_rare() {
         }
     }
 }
+
+#[test]
+fn an_earlier_burst_does_not_delay_the_shedding() {
+    let rate = |time| match time {
+        ..0.1 => 3000.0,
+        ..25.0 => 5.0,
+        _ => 80.0,
+    };
+    let work = |time, _| if time < 1.0 { 0.002 } else { 0.05 };
+    let counts = simulate(Load { threads: 1, ..UNLIMITED }, &rate, &work);
+    let all = simulate(UNLIMITED, &rate, &work).answered;
+    assert!(all - counts.answered - counts.rejected < 20, "{counts:?} of {all}");
+}
