@@ -185,12 +185,7 @@ impl StoreGuard {
 
     /// With the setting `register_stores`, refuses a store unless it is the service's first, or replaces that one at
     /// the operator's request. Only a new file depends on an answer from the registry.
-    pub(super) async fn register(
-        &self,
-        current: &StoreRecord,
-        table: &dyn Table,
-        awaits_restore: bool,
-    ) -> Result<(), StoreError> {
+    pub(super) async fn register(&self, current: &StoreRecord, table: &dyn Table) -> Result<(), StoreError> {
         let Self { node, service, .. } = self;
         let id = current.id;
         let is_known = self.record.lock().as_ref().is_some_and(|earlier| earlier.id == id);
@@ -199,7 +194,7 @@ impl StoreGuard {
         {
             return Ok(());
         }
-        let replaces = awaits_restore || self.is_accepted(id);
+        let replaces = self.is_accepted(id);
         match registry::register(node, service, id, replaces).await {
             Ok((registered, _)) if registered == id => Ok(()),
             Ok((registered, other)) => {
