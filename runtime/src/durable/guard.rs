@@ -207,8 +207,8 @@ impl StoreGuard {
                 Ok(())
             }
             Err(why) => Err(StoreError::new(format!(
-                "a new file must be registered; run `qmesh up` on the first host, or restart with \
-                 `--accept-store {id}` if the service has no other store ({why})"
+                "a new file must be registered; run `qmesh up` on the first host, with rules that allow \
+                 `qmesh.Stores/register`, or give a service without state `--accept-store {id}` ({why})"
             ))),
         }
     }

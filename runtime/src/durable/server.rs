@@ -288,8 +288,7 @@ async fn run(
     let (service_name, store) = (&**name, table.location());
     let internal = node.serves_internal(name).then_some(true);
     tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, internal, "the store is open");
-    let awaits_restore = node.state_store().awaits_restore && is_empty;
-    if awaits_restore && id.get().is_none() {
+    if node.state_store().awaits_restore && is_empty && id.get().is_none() {
         pause::set_at_start(&*table).await.map_err(unusable)?;
     }
     let id = id.get_or_init(|| format!("{:016x}", table.id()));
@@ -298,7 +297,7 @@ async fn run(
         return Err(conflict.give_way(service, guard, &*table).await);
     }
     if let Some(record) = record {
-        guard.register(&record, &*table, awaits_restore).await.map_err(unusable)?;
+        guard.register(&record, &*table).await.map_err(unusable)?;
         guard.remember(record).await.map_err(unusable)?;
     }
     if !service.indexes.is_empty() {

@@ -114,10 +114,13 @@ impl Registry {
         if !replaces && let Some(earlier) = self.other_store_on_this_host(service, &entry.id)? {
             return Ok(earlier);
         }
-        content.stores.insert(service.to_owned(), entry.clone());
+        let replaced = content.stores.insert(service.to_owned(), entry.clone());
         ensure!(content.stores.len() <= REGISTERED_MAX, "{} is full; remove unused services", path.display());
         files::write(&path, serde_json::to_vec_pretty(&content)?, Access::Default)
             .with_context(|| format!("cannot write {}", path.display()))?;
+        if let Some(Entry { id, node }) = replaced {
+            tracing::warn!(target: "qmesh::cli", service, "{} replaces the store {id} of {node}", entry.node);
+        }
         Ok(entry)
     }
 
