@@ -1,7 +1,8 @@
 //! The uncaught error of an imported server stays inside the mesh when Rust handlers pass it on.
 
 use qmesh::{
-    Cause, Code, Codec, Describe, Description, ErrorCode, Status,
+    Cause, Code, Codec, Describe, ErrorCode, Status,
+    description::Description,
     prelude::*,
     raw::{AnswerMetadata, OwnError, RawAnswer, RawCall, RawError, RawServer, RawService},
     testing::MemoryStore,
