@@ -26,7 +26,7 @@ use qmesh::{
 };
 use tokio::{
     sync::{Notify, OnceCell},
-    time::{Sleep, sleep, timeout},
+    time::{Instant, Sleep, sleep, timeout},
 };
 
 pub use crate::http2::Announcer;
@@ -34,7 +34,7 @@ use crate::{
     budget::{Account, Budget},
     descriptors::OpenFiles,
     headers,
-    http2::Load,
+    http2::{BATCH_LATENCIES, Load, Pace},
 };
 
 /// Time without a request after which a connection gives way. Closing a busier one could lose its next request.
@@ -49,7 +49,7 @@ const SPARE_CONNECTIONS: usize = 1024;
 const WAITING_AFTER: Duration = Duration::from_millis(500);
 /// The same for any other request: the default timeout. A request without a timeout of its own must stay in its client's
 /// queue while its batch runs, because its time starts only here.
-const SLOW_CALL_WAITING_AFTER: Duration = Duration::from_secs(10);
+const SLOW_CALL_WAITING_AFTER: Duration = BATCH_LATENCIES.end;
 /// The requests of a connection are uploads, and no long polls, if they average more bytes than this.
 const POLL_BYTES_MAX: u64 = 16 << 10;
 /// The headers by which a request sets its timeout.
@@ -78,6 +78,7 @@ pub struct Ticket {
     begun: AtomicUsize,
     open: AtomicUsize,
     load: Arc<Load>,
+    pace: Mutex<Pace>,
     /// Notified when the connection becomes busy, full or idle.
     changed: Notify,
 }
@@ -164,6 +165,7 @@ impl Gate {
             begun: AtomicUsize::new(0),
             open: AtomicUsize::new(0),
             load: Arc::default(),
+            pace: Mutex::default(),
             changed: Notify::new(),
         })
     }
@@ -322,15 +324,29 @@ impl Places {
 impl OpenRequest {
     /// Awaits the head of the response.
     pub async fn responding<F: Future + Unpin>(&mut self, mut response: F) -> F::Output {
+        if matches!(self.phase, Phase::Fixed) {
+            return response.await;
+        }
+        let start = Instant::now();
         let response = poll_fn(|cx| {
             let polled = response.poll_unpin(cx);
             if polled.is_pending() && !self.ticket.has_large_requests() {
+                if let Phase::Pending(timer) = &mut self.phase
+                    && timer.is_elapsed()
+                    && start.elapsed() < SLOW_CALL_WAITING_AFTER
+                    && self.ticket.pace.lock().has_batch()
+                {
+                    timer.as_mut().reset(start + SLOW_CALL_WAITING_AFTER);
+                }
                 self.note_pending(cx);
             }
             polled
         })
         .await;
-        if matches!(self.phase, Phase::Active(_) | Phase::Pending(_)) {
+        if BATCH_LATENCIES.contains(&start.elapsed()) {
+            self.ticket.pace.lock().note_answer();
+        }
+        if !matches!(self.phase, Phase::Waiting) {
             self.phase = Phase::Active(WAITING_AFTER);
         }
         response

@@ -9,6 +9,10 @@ mod frames;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
 mod load;
+mod pace;
 
 pub use self::announcer::Announcer;
-pub(crate) use self::load::Load;
+pub(crate) use self::{
+    load::Load,
+    pace::{BATCH_LATENCIES, Pace},
+};

@@ -21,6 +21,7 @@ async fn limited(limit: Limit, max: usize) -> (Mesh, Proxy) {
     let router = Router::new()
         .route("/", any(async || ()))
         .route("/slow", any(async |_body: bytes::Bytes| sleep(6 * SECOND).await))
+        .route("/report", any(async || sleep(SECOND * 3 / 4).await))
         .route("/feed", any(async || Body::from_stream(stream::pending::<Result<Vec<u8>, Failure>>())))
         .route("/poll", any(pending::<()>));
     let mut config = Config::default();
@@ -101,6 +102,25 @@ async fn a_full_http2_connection_is_reported_and_its_queued_requests_succeed() {
         drop(sender);
         finish(mesh).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_with_timeouts_keeps_its_backpressure() {
+    let (mesh, proxy) = limited(Limit::ForwardRequests, 12).await;
+    let mut sender = connect_http2(&mesh, &proxy).await;
+    let start = Instant::now();
+    let batch = (0..120).map(|_| {
+        let mut report = request("POST", "/report", 0);
+        report.headers_mut().insert("qmesh-timeout-ms", 10_000.into());
+        sender.send_request(report)
+    });
+    for response in join_all(batch).await {
+        assert_eq!(response.unwrap().status(), 200);
+    }
+    // Only the first wave can be taken for long polls.
+    assert!(start.elapsed() >= 6 * SECOND, "{:?}", start.elapsed());
+    drop(sender);
+    finish(mesh).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,6 +3,9 @@
 use super::frames::Frames;
 
 /// The frames of an HTTP/2 client. How they are split does not change their headers.
+///
+/// # Panics
+/// That property is violated.
 pub fn ingress_http2(bytes: &[u8]) {
     let read = |piece_bytes| {
         let mut frames = Frames::default();
