@@ -364,7 +364,7 @@ impl NodeBuilder {
         if !self.may_number_name
             && let Some(root) = &root
         {
-            DataDir::wait_for_predecessor(root, &self.name).await;
+            DataDir::wait_for_predecessor(root, &self.name, self.config.drain_timeout).await;
         }
         let ClaimedName { credentials, data_dir } = self.claim_name(&identity, root.as_deref())?;
         let now = self.clock.now_ms();

@@ -43,7 +43,7 @@ pub struct Config {
     /// aborted with an error that reports the drain.
     pub drain_timeout: Duration,
     /// The part of a drain for the long polls and streams of ports, imports and workers, apart from downloads and uploads.
-    /// By default, only those end early that are evidently endless: WebSockets, slow streams without effects, and what is older
+    /// By default, only those end early that are evidently endless: WebSockets, slow event streams of a GET, and what is older
     /// than the [`drain_timeout`](Self::drain_timeout).
     pub stream_grace: Option<Duration>,
     /// The interval at which the node contacts its seeds, so that a partitioned mesh heals. Default 2 s

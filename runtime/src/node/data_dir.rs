@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 
 /// The file that a node locks while it shuts down.
 const STOPPING_FILE: &str = "stopping";
-/// How long a node waits for the shutdown of its predecessor: a default drain, and the steps after it.
-const PREDECESSOR_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long a node waits for the shutdown of its predecessor, in addition to the drain timeout.
+const AFTER_DRAIN_MAX: Duration = Duration::from_secs(5);
 /// The interval at which it checks, and the time that it then leaves the predecessor's process to exit.
 const PREDECESSOR_CHECK_EVERY: Duration = Duration::from_millis(100);
 
@@ -75,7 +75,7 @@ impl DataDir {
     }
 
     /// Waits for a limited time while the node `name` shuts down.
-    pub(crate) async fn wait_for_predecessor(root: &Path, name: &str) {
+    pub(crate) async fn wait_for_predecessor(root: &Path, name: &str, drain_timeout: Duration) {
         // Without the file, no node is stopping. `open` reports an unusable directory.
         let Ok(file) = File::open(root.join("nodes").join(name).join(STOPPING_FILE)) else { return };
         let is_stopping = || matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock));
@@ -83,8 +83,8 @@ impl DataDir {
             return;
         }
         tracing::info!(target: "qmesh::runtime", "waiting for the shutdown of the previous node `{name}`");
-        let deadline = Instant::now() + PREDECESSOR_WAIT_MAX;
-        while is_stopping() && Instant::now() < deadline {
+        let start = Instant::now();
+        while is_stopping() && start.elapsed() < drain_timeout.saturating_add(AFTER_DRAIN_MAX) {
             sleep(PREDECESSOR_CHECK_EVERY).await;
         }
         sleep(PREDECESSOR_CHECK_EVERY).await;

@@ -1,7 +1,7 @@
 //! Ends the streams of other programs early in a drain, if there is evidence that they are endless.
 //!
 //! A handler ends its own endless streams. A port or an import cannot ask whether a stream is endless, so it judges by
-//! its age, its traffic, and whether its client may repeat it. It fails the stream, which therefore never looks complete.
+//! its age and its traffic. It fails the stream, which therefore never looks complete.
 
 use std::{sync::Arc, task::Poll, time::Duration};
 
@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 /// The default time in which an endless stream may end by itself.
 const ENDLESS_GRACE: Duration = Duration::from_secs(1);
-/// Each item in a drain adds this to the grace of a repeatable stream. A result in parts, such as a language model's
-/// answer, thus finishes if it has ten items per second.
-const GRACE_PER_ITEM: Duration = Duration::from_millis(100);
+/// Each event in a drain adds this to the grace of a young event stream. A result in parts, such as a language model's
+/// answer, thus finishes if it has ten events per second.
+const GRACE_PER_EVENT: Duration = Duration::from_millis(100);
 /// An exchange counts as endless if it is older than this and than the drain timeout when the drain begins.
 const ENDLESS_AGE_MIN: Duration = Duration::from_secs(25);
 /// Streams that have averaged this many bytes per second are a transfer. An uploaded item counts as at least that many.
@@ -35,7 +35,6 @@ pub struct OpenEnded {
     node: NodeRef,
     stop: Option<CancellationToken>,
     opened_at: Instant,
-    is_repeatable: bool,
     traffic: Arc<Mutex<Traffic>>,
     cut: CancellationToken,
 }
@@ -43,8 +42,6 @@ pub struct OpenEnded {
 #[derive(Clone, Copy, Debug, Default)]
 struct Traffic {
     bytes: u64,
-    /// The time that the items of the response have earned.
-    extension: Duration,
     has_waited_for_reader: bool,
 }
 
@@ -63,26 +60,38 @@ pub async fn endless_due(node: NodeRef) -> Failure {
     failure()
 }
 
-/// Fails a [repeatable](OpenEnded::repeatable) stream in a drain, even if it is a transfer.
+/// Fails a stream in a drain, unless it is young and has ten items per second.
 /// This is for server-sent events that answer a GET, whose client then reconnects.
 #[must_use]
 pub fn subscription<T: Send + 'static>(
     node: NodeRef,
     mut events: impl Stream<Item = Result<T, Failure>> + Send + Unpin + 'static,
 ) -> Receiver<T> {
-    let streams = OpenEnded::new(node).repeatable();
-    let traffic = Arc::clone(&streams.traffic);
-    let mut due = async move { streams.grace_ended().await }.boxed();
+    let extension = Arc::<Mutex<Duration>>::default();
+    let mut due = subscription_due(node, Instant::now(), Arc::clone(&extension)).boxed();
     Receiver::from_stream(stream::poll_fn(move |cx| {
         if due.poll_unpin(cx).is_ready() {
             return Poll::Ready(Some(Err(failure())));
         }
         let polled = events.poll_next_unpin(cx);
         if polled.is_ready() {
-            traffic.lock().extension += GRACE_PER_ITEM;
+            *extension.lock() += GRACE_PER_EVENT;
         }
         polled
     }))
+}
+
+async fn subscription_due(node: NodeRef, opened_at: Instant, extension: Arc<Mutex<Duration>>) {
+    node.draining().await;
+    if let Some(fixed) = grace(&node, opened_at) {
+        return sleep(fixed).await;
+    }
+    *extension.lock() = Duration::ZERO;
+    let mut left = ENDLESS_GRACE;
+    while !left.is_zero() {
+        sleep(left).await;
+        left = std::mem::take(&mut *extension.lock());
+    }
 }
 
 impl OpenEnded {
@@ -93,7 +102,6 @@ impl OpenEnded {
             node,
             stop: None,
             opened_at: Instant::now(),
-            is_repeatable: false,
             traffic: Arc::default(),
             cut: CancellationToken::new(),
         }
@@ -103,12 +111,6 @@ impl OpenEnded {
     #[must_use]
     pub fn or_after(self, stop: CancellationToken) -> Self {
         Self { stop: Some(stop), ..self }
-    }
-
-    /// Declares that the call has no effect. A drain then fails it at any age, unless it delivers ten items per second.
-    #[must_use]
-    pub fn repeatable(self) -> Self {
-        Self { is_repeatable: true, ..self }
     }
 
     /// Wraps the caller's stream. It fails only together with the response's stream.
@@ -163,9 +165,7 @@ impl OpenEnded {
             };
             if let Some(Ok(item)) = &next {
                 yielded_at = Some(Instant::now());
-                let mut traffic = traffic.lock();
-                traffic.bytes += size(item) as u64;
-                traffic.extension += GRACE_PER_ITEM;
+                traffic.lock().bytes += size(item) as u64;
             }
             Poll::Ready(next)
         }))
@@ -173,7 +173,8 @@ impl OpenEnded {
 
     fn due(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.grace_ended().await;
+            self.stop.clone().unwrap_or_default().run_until_cancelled(self.node.draining()).await;
+            sleep(grace(&self.node, self.opened_at).unwrap_or(Duration::MAX)).await;
             while self.is_transfer() {
                 sleep(JUDGE_EVERY).await;
             }
@@ -181,24 +182,8 @@ impl OpenEnded {
         })
     }
 
-    async fn grace_ended(&self) {
-        self.stop.clone().unwrap_or_default().run_until_cancelled(self.node.draining()).await;
-        let fixed = grace(&self.node, self.opened_at);
-        if fixed.is_some() || !self.is_repeatable {
-            return sleep(fixed.unwrap_or(Duration::MAX)).await;
-        }
-        self.traffic.lock().extension = ENDLESS_GRACE;
-        loop {
-            let extension = std::mem::take(&mut self.traffic.lock().extension);
-            if extension.is_zero() {
-                return;
-            }
-            sleep(extension).await;
-        }
-    }
-
     fn is_transfer(&self) -> bool {
-        let Traffic { bytes, has_waited_for_reader, .. } = *self.traffic.lock();
+        let Traffic { bytes, has_waited_for_reader } = *self.traffic.lock();
         has_waited_for_reader || bytes / self.opened_at.elapsed().as_secs().max(1) >= TRANSFER_RATE_MIN
     }
 }

@@ -180,7 +180,8 @@ async fn nested(subject: Subject, expected: Nested) {
 
 async fn drain(subject: Subject, limit: Duration) {
     let reading = subject.caller.node.spawn(subject.caller.clone().read_feed());
-    sleep(2 * SECOND).await;
+    // gRPC cannot ask a stream to end, and only its age tells an endless one from one that is about to finish.
+    sleep(if subject.caller.kind == Kind::Imported { 26 * SECOND } else { 2 * SECOND }).await;
     assert!(!reading.is_finished());
     let start = Instant::now();
     subject.shut_down().await;
@@ -189,24 +190,6 @@ async fn drain(subject: Subject, limit: Duration) {
     let is_cut = matches!(subject.caller.kind, Kind::Workflow | Kind::Http | Kind::Imported);
     assert_eq!(end.is_err(), is_cut, "{end:?}");
     assert!(start.elapsed() < limit, "{:?}", start.elapsed());
-}
-
-#[tokio::test]
-async fn a_drain_ends_an_imported_stream_with_effects_only_if_it_is_old() {
-    let subject = Subject::start(Kind::Imported).await;
-    let open = async || match subject.caller.call_raw("migrate", 10 * SECOND).await.unwrap() {
-        qmesh::raw::RawBody::Items(items) => subject.caller.node.spawn(items.collect()),
-        qmesh::raw::RawBody::Value(value) => panic!("{value:?} is no stream"),
-    };
-    let old = open().await;
-    sleep(26 * SECOND).await;
-    let new = open().await;
-    tokio::join!(subject.shut_down(), async {
-        sleep(3 * SECOND).await;
-        assert!(old.is_finished() && !new.is_finished());
-        new.abort();
-    });
-    old.await.unwrap().unwrap_err();
 }
 
 #[tokio::test]

@@ -194,16 +194,6 @@ impl Download {
     }
 }
 
-/// gRPC cannot ask a server to end a stream, so only its contract can allow an early end.
-fn open_ended(cx: &Context, method: &MethodDescriptor) -> OpenEnded {
-    let streams = OpenEnded::new(cx.node_ref());
-    if method.is_client_streaming() || description::may_have_side_effects(method) {
-        streams
-    } else {
-        streams.repeatable()
-    }
-}
-
 /// Converts the caller's arguments or upload to a stream of Protobuf messages.
 fn messages(call: RawCall, request_converter: Converter) -> Result<Receiver<Bytes>, Failure> {
     Ok(match call.upload {
@@ -259,7 +249,7 @@ impl RawService for ImportedService {
         // answer.
         let holder = ("import", cx.original_caller().name());
         let account = self.link.budget(|| cx.node_ref()).account(holder).lasting();
-        let streams = has_download.then(|| open_ended(cx, descriptor));
+        let streams = has_download.then(|| OpenEnded::new(cx.node_ref()));
         if let Some(streams) = &streams {
             call.upload = call.upload.map(|items| streams.upload(items));
         }

@@ -77,11 +77,11 @@ impl Caller {
         })
     }
 
-    pub(super) async fn call_raw(&self, method: &str, timeout: Duration) -> Result<RawBody, Failure> {
+    async fn call_raw(&self, method: &str, timeout: Duration) -> Result<RawBody, Failure> {
         let request = RawRequest {
             method: method.into(),
             arguments: "{}".into(),
-            download: matches!(method, "feed" | "migrate"),
+            download: method == "feed",
             timeout: Some(timeout),
             key: matches!(self.kind, Kind::Entity | Kind::Durable).then(|| "hot".to_owned()),
             ..RawRequest::default()

@@ -20,8 +20,7 @@ service Subject {
   rpc Hang(Nothing) returns (Nothing);
   rpc Nest(Nothing) returns (Nothing);
   rpc Ping(Nothing) returns (Nothing);
-  rpc Feed(Nothing) returns (stream Nothing) { option idempotency_level = NO_SIDE_EFFECTS; }
-  rpc Migrate(Nothing) returns (stream Nothing);
+  rpc Feed(Nothing) returns (stream Nothing);
 }"#;
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
 /// A health check's response with the status `SERVING`.
@@ -62,7 +61,7 @@ async fn respond(
     let reset = poll_fn(|cx| body.poll_reset(cx));
     let message = match &*method {
         "check" => SERVING,
-        "feed" | "migrate" => return reset.await.map(drop),
+        "feed" => return reset.await.map(drop),
         _ => tokio::select! {
             () = backend.run(&method) => EMPTY_MESSAGE,
             reason = reset => return reason.map(drop),
