@@ -254,7 +254,8 @@ async fn slow_a_moved_program_serves_neither_an_empty_nor_an_outdated_file() {
         process.signal("TERM");
         process.exited().await;
     };
-    let is_served = |all: &Value| all.to_string().contains("replica.MapOwner");
+    let durable = ["replica.MapOwner", "replica.DocumentOwner"];
+    let is_served = |all: &Value| durable.iter().all(|service| all.to_string().contains(service));
     let _idle = up(&cellar, &["idle", "--name=idler"]).await;
     let first = up(&cellar, &["maps"]).await;
     cellar.eventually(&["services"], is_served).await;
@@ -263,10 +264,13 @@ async fn slow_a_moved_program_serves_neither_an_empty_nor_an_outdated_file() {
     let invitation = cellar.json(&["ca", "invite", "attic", "--programs", "maps"]).await;
     attic.json(&["join", invitation["token"].as_str().unwrap()]).await;
     let mut empty = up(&attic, &[]).await;
-    let refusal = empty.wait_for_stdout("refuses a store: maps has served it from another store").await;
+    let mut ids = Vec::new();
+    for _ in durable {
+        let refusal = empty.wait_for_stdout("refuses a store: maps has served it from another store").await;
+        ids.push(refusal.split_once("--accept-store ").unwrap().1[..16].to_owned());
+    }
     stop(empty).await;
-    let id = &refusal.split_once("--accept-store ").unwrap().1[..16];
-    let accepted = up(&attic, &["--accept-store", id]).await;
+    let accepted = up(&attic, &["--accept-store", &ids.join(",")]).await;
     cellar.eventually(&["services"], is_served).await;
     stop(accepted).await;
 
@@ -286,7 +290,7 @@ async fn slow_a_new_state_file_waits_for_the_first_host() {
     second.wait_for_stdout("a new file must be registered").await;
     write(&cellar, "Procfile", "idle: sleep 300");
     let _first = up(&cellar, &[]).await;
-    attic.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
+    cellar.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
 }
 
 #[tokio::test]

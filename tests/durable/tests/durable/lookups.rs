@@ -272,7 +272,10 @@ async fn a_burst_shares_one_lookup_and_one_commit() {
     add_all(&tally, 110..120).await;
     let started = Instant::now();
     let call = async |key: u64| {
-        sleep(Duration::from_millis(key.min(1))).await;
+        // The entity sees the first call alone.
+        for _ in 0..20 * key {
+            tokio::task::yield_now().await;
+        }
         tally.stall(u64::from(key < 4)).idempotency_key(key.to_string()).await.unwrap();
     };
     join_all((0..10).map(call)).await;
