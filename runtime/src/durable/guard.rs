@@ -183,19 +183,18 @@ impl StoreGuard {
         Ok(Some(current))
     }
 
-    /// With the setting `register_stores`, refuses a store unless it is the service's first, or replaces that one at
+    /// With the setting `store_registry`, refuses a store unless it is the service's first, or replaces that one at
     /// the operator's request. Only a new file depends on an answer from the registry.
     pub(super) async fn register(&self, current: &StoreRecord, table: &dyn Table) -> Result<(), StoreError> {
         let Self { node, service, .. } = self;
+        let Some(registry) = node.state_store().registry.as_deref() else { return Ok(()) };
         let id = current.id;
         let is_known = self.record.lock().as_ref().is_some_and(|earlier| earlier.id == id);
-        if !node.state_store().registers
-            || (is_known && node.snapshot().endpoints(registry::SERVICE).is_empty())
-        {
+        if is_known && node.snapshot().endpoints(registry).is_empty() {
             return Ok(());
         }
         let replaces = self.is_accepted(id);
-        match registry::register(node, service, id, replaces).await {
+        match registry::register(node, registry, service, id, replaces).await {
             Ok((registered, _)) if registered == id => Ok(()),
             Ok((registered, other)) => {
                 self.yield_to(registered, table).await?;
@@ -208,7 +207,7 @@ impl StoreGuard {
             }
             Err(why) => Err(StoreError::new(format!(
                 "a new file must be registered; run `qmesh up` on the first host, with rules that allow \
-                 `qmesh.Stores/register`, or give a service without state `--accept-store {id}` ({why})"
+                 `{registry}/register`, or give a service without state `--accept-store {id}` ({why})"
             ))),
         }
     }
@@ -221,7 +220,7 @@ impl StoreGuard {
     }
 
     fn is_registered_file(&self, record: &StoreRecord) -> bool {
-        record.location != StoreRecord::DATABASE && self.node.state_store().registers
+        record.location != StoreRecord::DATABASE && self.node.state_store().registry.is_some()
     }
 
     async fn record_owner(&self, id: StoreId, store: &dyn Owned) -> Result<bool, StoreError> {

@@ -60,8 +60,8 @@ pub(crate) struct StateStore {
     pub(crate) accepted: Vec<u64>,
     /// Whether a service with an empty store starts paused.
     pub(crate) awaits_restore: bool,
-    /// The setting `register_stores`.
-    pub(crate) registers: bool,
+    /// The service that records the store of each durable service.
+    pub(crate) registry: Option<String>,
     /// Whether the setting `state_files` is off.
     pub(crate) refuses_files: bool,
     /// Whether the mesh's CA ends with the process, so that it cannot keep a store.

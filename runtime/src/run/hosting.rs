@@ -109,11 +109,9 @@ pub struct Hosting {
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
     await_restore: bool,
-    /// Refuse a store if `qmesh up` on the first host knows another one for its service.
-    #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
-    #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
-    #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
-    register_stores: bool,
+    /// Refuse a store if this registry knows another one for its service. `qmesh up` sets it for its programs.
+    #[arg(long, value_name = "SERVICE")]
+    store_registry: Option<String>,
     /// Let durable services keep their state in the data directory (default: true).
     #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true")]
@@ -265,7 +263,7 @@ impl Plan<'_> {
             node = node.state_store(location.trim());
         }
         node.state_store.variables = store_variables().collect();
-        node.state_store.registers = hosting.register_stores;
+        node.state_store.registry = hosting.store_registry.clone().filter(|name| !name.is_empty());
         node.state_store.refuses_files = !hosting.state_files;
         node = node.await_restore(hosting.await_restore);
         if hosting.require_policy {

@@ -12,20 +12,21 @@ use crate::{
     telemetry::Trace,
 };
 
-pub(super) const SERVICE: &str = "qmesh.Stores";
 /// How long one start of a service waits for the registry.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Registers a store, unless the service has another one. Returns the registered store, and the node that had it.
 pub(super) async fn register(
     node: &Arc<NodeInner>,
+    registry: &str,
     service: &str,
     id: StoreId,
     replaces: bool,
 ) -> Result<(StoreId, String), String> {
     let arguments = json!({ "service": service, "id": id.to_string(), "replaces": replaces });
     let arguments = Json::of(&arguments).map_err(|why| why.to_string())?;
-    let call = JsonCall { timeout: Some(REGISTRY_TIMEOUT), ..JsonCall::new(SERVICE, "register", &arguments) };
+    let call =
+        JsonCall { timeout: Some(REGISTRY_TIMEOUT), ..JsonCall::new(registry, "register", &arguments) };
     let reply =
         Box::pin(call_json(node, None, call, Trace::Undecided)).await.map_err(|why| why.to_string())?;
     parse(&reply).ok_or_else(|| "its response is malformed".to_owned())

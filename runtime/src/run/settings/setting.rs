@@ -40,7 +40,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("state_store"),
     Setting::fixed("accept_store"),
     Setting::fixed("await_restore"),
-    Setting::fixed("register_stores"),
+    Setting::fixed("store_registry"),
     Setting::fixed("state_files"),
     Setting::fixed("require_policy"),
     Setting::fixed("metrics"),

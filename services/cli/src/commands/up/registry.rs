@@ -20,6 +20,8 @@ use qmesh::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
 
+/// The name of the contract [`Stores`].
+pub(super) const SERVICE: &str = "qmesh.Stores";
 /// The version of the file.
 const FORMAT: u32 = 1;
 /// Maximum services in the registry.

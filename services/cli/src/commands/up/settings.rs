@@ -10,6 +10,7 @@ use qmesh::__cli::{
 use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_terminal::exit::Problem;
 
+use super::registry;
 use crate::{keeper::Variables, process_group::SYSTEMD_VARIABLES};
 
 /// The settings that apply only to this command's node.
@@ -49,7 +50,7 @@ pub(super) fn for_programs(settings: &Settings, args: &NodeArgs) -> anyhow::Resu
             ("console" | "console_token_file", _) => {
                 variables.insert("QMESH_CONSOLE".to_owned(), Some("false".into()));
             }
-            (key, Origin::Flag) | (key @ ("gossip" | "log_peers" | "register_stores"), _)
+            (key, Origin::Flag) | (key @ ("gossip" | "log_peers" | "store_registry"), _)
                 if !OF_ONE_NODE.contains(&key) =>
             {
                 variables.insert(setting.variable(), value.as_ref().map(Into::into));
@@ -82,7 +83,7 @@ pub(super) fn defaults() -> Variables {
         ("PATH".to_owned(), search_path),
         // This command's node reports the same peers.
         ("QMESH_LOG_PEERS".to_owned(), Some("false".into())),
-        ("QMESH_REGISTER_STORES".to_owned(), Some("true".into())),
+        ("QMESH_STORE_REGISTRY".to_owned(), Some(registry::SERVICE.into())),
     ])
 }
 
