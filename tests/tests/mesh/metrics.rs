@@ -339,5 +339,5 @@ async fn a_metric_that_panics_is_reported_and_costs_no_other_metric() {
         assert!(meter.read().contains_key("tests.sound"));
     }
     let findings = node.diagnose().await.findings;
-    assert!(findings.iter().any(|finding| finding.what.ends_with(EXPECTED_PANIC)), "{findings:?}");
+    assert_eq!(findings[0].what, format!("metrics on node-0 panicked: {EXPECTED_PANIC} (2 panics)"));
 }
