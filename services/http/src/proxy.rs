@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture};
-use http::{Method, Request, Response, Version};
+use http::{HeaderName, Method, Request, Response, Version};
 use http_body::SizeHint;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -212,10 +212,15 @@ impl Proxy {
         let for_requests = Arc::clone(&ticket);
         let service = service_fn(move |request: Request<Incoming>| {
             seen.was_used.store(true, Relaxed);
-            seen.is_http2.store(request.version() == Version::HTTP_2, Relaxed);
+            let is_http2 = request.version() == Version::HTTP_2;
+            seen.is_http2.store(is_http2, Relaxed);
             let shared = Arc::clone(&shared);
             let ticket = Arc::clone(&for_requests);
-            let mut open = ticket.begin_request(&request);
+            let mut open = ticket.begin_request(
+                is_http2,
+                request.method().as_str(),
+                request.headers().keys().map(HeaderName::as_str),
+            );
             async move {
                 let response = open.responding(pin!(shared.0.respond(&shared.1, &ticket, request))).await;
                 let response = response.unwrap_or_else(|failure| problem(&failure));

@@ -18,7 +18,6 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use hyper::{Method, Request, Version};
 use parking_lot::Mutex;
 use qmesh::{
     Failure, NodeRef,
@@ -119,11 +118,6 @@ pub fn fitting_sessions(node: &NodeRef, bytes: usize) -> usize {
     (Budget::of(node).connections_of(bytes) / 3).min(OpenFiles::of(node).0.max() / 4)
 }
 
-fn is_likely_poll<B>(request: &Request<B>) -> bool {
-    request.method() == Method::GET
-        || request.headers().keys().any(|name| TIMEOUT_HEADERS.contains(&name.as_str()))
-}
-
 impl Gate {
     /// Creates the gate of a port. All gates of a node also share its open files. If a program has changed
     /// `requests_per_connection` from its default, and not by its name, waiting requests count against it too.
@@ -182,8 +176,12 @@ impl Ticket {
 
     /// Marks the connection as busy.
     #[must_use]
-    pub fn begin_request<B>(self: &Arc<Self>, request: &Request<B>) -> OpenRequest {
-        let is_http2 = request.version() >= Version::HTTP_2;
+    pub fn begin_request<'a>(
+        self: &Arc<Self>,
+        is_http2: bool,
+        method: &str,
+        mut header_names: impl Iterator<Item = &'a str>,
+    ) -> OpenRequest {
         let was_idle = self.open.fetch_add(1, Relaxed) == 0;
         self.begun.fetch_add(1, Relaxed);
         self.is_http2.store(is_http2, Relaxed);
@@ -192,7 +190,7 @@ impl Ticket {
         }
         let phase = if !is_http2 || self.gate.waiting.is_none() {
             Phase::Fixed
-        } else if is_likely_poll(request) {
+        } else if method == "GET" || header_names.any(|name| TIMEOUT_HEADERS.contains(&name)) {
             Phase::Active(WAITING_AFTER)
         } else {
             Phase::Active(SLOW_CALL_WAITING_AFTER)
@@ -333,18 +331,17 @@ impl OpenRequest {
             if polled.is_pending() && !self.ticket.has_large_requests() {
                 if let Phase::Pending(timer) = &mut self.phase
                     && timer.is_elapsed()
-                    && start.elapsed() < SLOW_CALL_WAITING_AFTER
-                    && self.ticket.pace.lock().has_batch()
+                    && self.ticket.pace.lock().explains_wait(start.elapsed())
                 {
-                    timer.as_mut().reset(start + SLOW_CALL_WAITING_AFTER);
+                    timer.as_mut().reset(Instant::now() + WAITING_AFTER);
                 }
                 self.note_pending(cx);
             }
             polled
         })
         .await;
-        if BATCH_LATENCIES.contains(&start.elapsed()) {
-            self.ticket.pace.lock().note_answer();
+        if start.elapsed() >= BATCH_LATENCIES.start {
+            self.ticket.pace.lock().note_answer(start);
         }
         if !matches!(self.phase, Phase::Waiting) {
             self.phase = Phase::Active(WAITING_AFTER);

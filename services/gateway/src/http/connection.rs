@@ -17,7 +17,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::FusedFuture as _};
-use http::{HeaderValue, Request, Response, Version, header::CONNECTION};
+use http::{HeaderName, HeaderValue, Request, Response, Version, header::CONNECTION};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
@@ -299,7 +299,11 @@ impl ConnectionState {
         let is_http2 = request.version() >= Version::HTTP_2;
         self.was_used.store(true, Relaxed);
         self.is_http1.store(!is_http2, Relaxed);
-        let mut open = ticket.begin_request(&request);
+        let mut open = ticket.begin_request(
+            is_http2,
+            request.method().as_str(),
+            request.headers().keys().map(HeaderName::as_str),
+        );
         let reserved = self.reserve(&request);
         let refusal = match &reserved {
             Err(why) => Some(Status::from(*why)),

@@ -10,18 +10,37 @@ pub(crate) const BATCH_LATENCIES: Range<Duration> = Duration::from_millis(250)..
 const ANSWERS_MIN: usize = 12;
 /// See [`ANSWERS_MIN`].
 const ANSWERS_WITHIN: Duration = Duration::from_millis(500);
+/// This many answers in the order of their requests show a queue, which explains a wait of any length.
+const IN_ORDER_MIN: usize = 3;
+/// The longest time between such answers.
+const IN_ORDER_GAP_MAX: Duration = Duration::from_secs(2);
+/// An answer is still in order if it was overtaken by less than its latency divided by this number.
+const DISORDER_DIVISOR: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
     counted_since: Option<Instant>,
     answers: usize,
     batch_seen_at: Option<Instant>,
+    /// From the request of the latest answer until that answer.
+    latest: Option<Range<Instant>>,
+    in_order: usize,
 }
 
 impl Pace {
-    /// Records an answer whose latency is in [`BATCH_LATENCIES`].
-    pub(crate) fn note_answer(&mut self) {
+    /// Records an answer that is not quicker than [`BATCH_LATENCIES`].
+    pub(crate) fn note_answer(&mut self, requested_at: Instant) {
         let now = Instant::now();
+        let latency = now - requested_at;
+        let is_timely = latency < BATCH_LATENCIES.end;
+        let is_next =
+            self.recent().is_some_and(|latest| requested_at + latency / DISORDER_DIVISOR >= latest.start);
+        // Long polls expire in order too, but only a queue begins with timely answers.
+        self.in_order = if is_next && self.in_order > 0 { self.in_order + 1 } else { usize::from(is_timely) };
+        self.latest = Some(requested_at..now);
+        if !is_timely {
+            return;
+        }
         if self.counted_since.is_none_or(|since| now - since > ANSWERS_WITHIN) {
             self.counted_since = Some(now);
             self.answers = 0;
@@ -32,7 +51,37 @@ impl Pace {
         }
     }
 
-    pub(crate) fn has_batch(&self) -> bool {
-        self.batch_seen_at.is_some_and(|time| time.elapsed() < BATCH_LATENCIES.end)
+    /// Whether a request that has waited this long is likely part of a batch.
+    pub(crate) fn explains_wait(&self, waited: Duration) -> bool {
+        let has_batch = self.batch_seen_at.is_some_and(|time| time.elapsed() < BATCH_LATENCIES.end);
+        let has_queue = self.in_order >= IN_ORDER_MIN && self.recent().is_some();
+        has_queue || (has_batch && waited < BATCH_LATENCIES.end)
+    }
+
+    fn recent(&self) -> Option<&Range<Instant>> {
+        self.latest.as_ref().filter(|latest| latest.end.elapsed() <= IN_ORDER_GAP_MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_queue_explains_a_long_wait_and_expiring_polls_do_not() {
+        for (first_answer_ms, is_queue) in [(300, true), (30_000, false)] {
+            let mut pace = Pace::default();
+            let start = Instant::now();
+            sleep(Duration::from_millis(first_answer_ms)).await;
+            for _ in 0..256 {
+                pace.note_answer(start);
+                sleep(Duration::from_millis(100)).await;
+            }
+            assert_eq!(pace.explains_wait(start.elapsed()), is_queue);
+            sleep(IN_ORDER_GAP_MAX).await;
+            assert!(!pace.explains_wait(start.elapsed()));
+        }
     }
 }
