@@ -6,7 +6,8 @@
 //! `&self` call that only waits for its turn behind a `&mut self` call or a job overtakes that instead.
 //!
 //! Only a cycle of entities fails at once. Any other fails like a timeout: after a grace period if the call waits for
-//! its own ancestor, and otherwise just before its deadline, because another handler's timer can still let it succeed.
+//! its own ancestor or has no deadline, and otherwise just before its deadline, because another handler's timer can
+//! still let it succeed.
 
 pub(super) mod graph;
 pub(super) mod permits;
@@ -144,7 +145,7 @@ async fn resolve(host: Arc<dyn Host>, wait: Arc<Wait>, stage: Stage) -> Option<S
     }
     let reason = if has_only_entities && wait.key.is_some() {
         Reason::TooManyHops
-    } else if !is_reentrant && stage != Stage::LastChance {
+    } else if !is_reentrant && wait.deadline.is_some() && stage != Stage::LastChance {
         return None;
     } else if stage == Stage::Stalled {
         return Some((search::grace_end(wait.deadline), Stage::GraceEnded, Arc::downgrade(&wait)));

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
-use qmesh::{CallError, Context, Reason, ServiceClient as _, testing::Mesh};
+use futures_util::{future::join_all, stream};
+use qmesh::{CallError, Context, Reason, Receiver, ServiceClient as _, testing::Mesh};
 use qmesh_tests::{millis, secs};
 use tokio::time::{Instant, sleep, timeout};
 use tower::layer::util::Identity;
@@ -19,6 +19,8 @@ pub(crate) trait Stop {
     async fn linger(&self, ms: u64);
     /// Reads the other service with a timeout, or else with a timer. Returns whether the read succeeded.
     async fn try_read(&mut self, cx: &Context, other: String, ms: u64, has_timer: bool) -> bool;
+    /// Passes an upload on to the `next` service, if there is one.
+    async fn relay(&mut self, cx: &Context, next: String, items: Receiver<u8>) -> Result<(), String>;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +111,14 @@ impl Stop for Kind {
             Err(error) => panic!("{error}"),
         }
     }
+
+    async fn relay(&mut self, cx: &Context, next: String, items: Receiver<u8>) -> Result<(), String> {
+        sleep(PAUSE).await;
+        if next.is_empty() {
+            return Ok(());
+        }
+        self.client(&cx.node_ref(), &next).relay("", items).await.map_err(|error| error.to_string())
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,6 +157,20 @@ async fn a_cycle_with_a_write_fails_and_is_named() {
             assert!(!errors.is_empty() && errors.iter().all(is_named), "{kind:?}, {paths:?}: {errors:?}");
         }
         mesh.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn crossing_uploads_fail_although_they_have_no_deadline() {
+    for kind in KINDS {
+        let mesh = kind.start(None).await;
+        let node = qmesh::NodeRef::from(&mesh.node(1));
+        let upload = async |(first, next)| {
+            kind.client(&node, first).relay(next, Receiver::from_stream(stream::pending())).await
+        };
+        let uploads = join_all([("a", "b"), ("b", "a")].map(upload));
+        let results = timeout(kind.cycle_limit(), uploads).await.expect("the cycle ends");
+        assert!(format!("{results:?}").contains("in a cycle"), "{kind:?}: {results:?}");
     }
 }
 

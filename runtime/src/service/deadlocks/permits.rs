@@ -138,7 +138,7 @@ impl Context {
             if permits != usize::MAX
                 && let Some(Path { mut names, is_reentrant, .. }) =
                     search::find(host, own.clone(), target, edges).await
-                && (is_reentrant || edges == Edges::All)
+                && (is_reentrant || self.deadline().is_none() || edges == Edges::All)
             {
                 if edges == Edges::Awaited && !has_found_cycle {
                     grace_end = Some(search::grace_end(self.deadline()));
