@@ -8,6 +8,7 @@ mod record;
 mod registry;
 
 use std::{
+    convert::Infallible,
     fmt::Display,
     future::pending,
     sync::{
@@ -19,6 +20,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use qmesh_transport::Backoff;
 use tokio::time::sleep;
 
 use self::owner::Owner;
@@ -33,6 +35,8 @@ use crate::{
 
 /// How often a node checks that an open store still answers, and still belongs to its mesh.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The delay between attempts to register an accepted store.
+const REGISTRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
 /// Maximum attempts to record a store's owner while other nodes change it.
 const OWNER_SWAPS_MAX: usize = 8;
 /// What to do about a store while the service has another one.
@@ -50,6 +54,8 @@ pub struct StoreGuard {
     record: Mutex<Option<StoreRecord>>,
     /// Whether the store has been this mesh's. A running node does not take it back from another mesh.
     was_owned: AtomicBool,
+    /// Whether the registry has yet to learn of an accepted store.
+    owes_replacement: AtomicBool,
     refusal: OnceLock<StoreError>,
 }
 
@@ -79,8 +85,16 @@ impl StoreGuard {
         health: Arc<StoreHealth>,
         file: String,
     ) -> Self {
-        let (record, was_owned, refusal) = Default::default();
-        Self { node, service, health, file, record, was_owned, refusal }
+        Self {
+            node,
+            service,
+            health,
+            file,
+            record: Mutex::default(),
+            was_owned: AtomicBool::new(false),
+            owes_replacement: AtomicBool::new(false),
+            refusal: OnceLock::new(),
+        }
     }
 
     /// Call it before each opening. A refused store stays closed, since the operator may be restoring it.
@@ -190,12 +204,16 @@ impl StoreGuard {
         let Some(registry) = node.state_store().registry.as_deref() else { return Ok(()) };
         let id = current.id;
         let is_known = self.record.lock().as_ref().is_some_and(|earlier| earlier.id == id);
+        let replaces = self.is_accepted(id);
+        self.owes_replacement.store(replaces, Relaxed);
         if is_known && node.snapshot().endpoints(registry).is_empty() {
             return Ok(());
         }
-        let replaces = self.is_accepted(id);
         match registry::register(node, registry, service, id, replaces).await {
-            Ok((registered, _)) if registered == id => Ok(()),
+            Ok((registered, _)) if registered == id => {
+                self.owes_replacement.store(false, Relaxed);
+                Ok(())
+            }
             Ok((registered, other)) => {
                 self.yield_to(registered, table).await?;
                 let why = format!("{other} has served it from another store, {registered}");
@@ -210,6 +228,31 @@ impl StoreGuard {
                  `{registry}/register`, or give a service without state `--accept-store {id}` ({why})"
             ))),
         }
+    }
+
+    /// Repeats the registration of an accepted store until the registry answers. Otherwise the next start, without
+    /// the flag, would refuse the store that has the data.
+    pub(super) async fn finish_replacement(&self, id: StoreId) -> Infallible {
+        let Self { node, service, .. } = self;
+        let mut backoff = REGISTRY_BACKOFF;
+        while self.owes_replacement.load(Relaxed)
+            && let Some(registry) = node.state_store().registry.as_deref()
+        {
+            sleep(backoff.next_delay(node.random().next())).await;
+            if node.snapshot().endpoints(registry).is_empty() {
+                continue;
+            }
+            match registry::register(node, registry, service, id, true).await {
+                Ok(_) => {
+                    self.owes_replacement.store(false, Relaxed);
+                    tracing::info!(target: "qmesh::store", service = &**service, %id, "the accepted store is registered");
+                }
+                Err(why) => {
+                    tracing::warn!(target: "qmesh::store", service = &**service, why, "the store was not registered");
+                }
+            }
+        }
+        pending().await
     }
 
     /// Records the store that has won a conflict, so that [`admit`](Self::admit) refuses `table` from now on.

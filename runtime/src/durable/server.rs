@@ -325,6 +325,7 @@ async fn run(
         never = stuck::report(service, &*table) => match never {},
         never = scrub::run(service, &*table) => match never {},
         never = index::backfill(service, &*table) => match never {},
+        never = guard.finish_replacement(StoreId(table.id())) => match never {},
         conflict = conflict => Err(conflict.give_way(service, guard, &*table).await),
         refusal = guard.watch_owner(StoreId(table.id()), &table) => Err(unusable(refusal)),
     }

@@ -294,6 +294,36 @@ async fn slow_a_new_state_file_waits_for_the_first_host() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn slow_an_accepted_file_is_registered_when_the_first_host_returns() {
+    let cellar = host_with("idle: sleep 300");
+    let attic = host_with(&format!("maps: '{}' map serve", env!("CARGO_BIN_EXE_qmesh")));
+    let _without_registry = cellar.start(&["serve", "echo.Echo"]).await;
+    let earlier = json!({ "id": "0000000000000001", "node": "earlier" });
+    let stores = json!({ "format": 1, "stores": { "replica.MapOwner": earlier } });
+    write(&cellar, ".qmesh/stores.json", &stores.to_string());
+    let invitation = cellar.json(&["ca", "invite", "attic", "--programs", "maps"]).await;
+    attic.json(&["join", invitation["token"].as_str().unwrap()]).await;
+    let mut waiting = up(&attic, &[]).await;
+    let mut id = None;
+    while id.is_none() {
+        let line = waiting.wait_for_stdout("a new file must be registered").await;
+        let advice = line.split_once("--accept-store ").filter(|_| line.contains("replica.MapOwner"));
+        id = advice.map(|(_, rest)| rest[..16].to_owned());
+    }
+    let id = id.unwrap();
+    waiting.signal("TERM");
+    waiting.exited().await;
+
+    let _accepted = up(&attic, &["--accept-store", &id]).await;
+    attic.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
+    let _first = up(&cellar, &[]).await;
+    let is_registered =
+        || fs::read_to_string(cellar.path().join(".qmesh/stores.json")).unwrap().contains(&id);
+    within(STEP_TIMEOUT, "the accepted file is registered", is_registered).await;
+}
+
+#[tokio::test]
 async fn the_gateways_rules_apply_to_local_callers() {
     let host = host_with("idle: sleep 300");
     let node = host.start(&[&BARE[..], &["--gateway-allow=client/billing=*"]].concat()).await;
