@@ -123,8 +123,10 @@ def check_streams(here: Web) -> None:
             here.expect(response.status == status, f"beyond the limit, {accept} gets {response}")
         seen = subscribe(OPEN_MAX - STREAMS_MAX, "")
         here.expect(seen == {b"200": OPEN_MAX - STREAMS_MAX}, f"unannounced streams: {seen}")
-        response = ask(port, "POST", "/work", {"qmesh-timeout-ms": "500"})
-        here.expect(response.status == 503 and not Path(here.folder, "posts").exists(), f"beyond both limits: {response}")
+        response = ask(port, "GET", "/feed", {"qmesh-timeout-ms": "500"})
+        here.expect(response.status == 503, f"a stream beyond both limits: {response}")
+        response = ask(port, "POST", "/work")
+        here.expect(response.status == 200 and Path(here.folder, "posts").exists(), f"a short request beside them: {response}")
     wait("the release of the streams", lambda: ask(port, "GET", "/", {"Accept": "text/event-stream"}).status == 200)
 
 

@@ -1,7 +1,8 @@
 //! Keeps the streamed bodies of each calling node within the limit `session.streams`.
 //!
 //! Each such body takes a channel. Without one, a response would fail after its request has run. Any response may turn
-//! out to be streamed, so every request counts. A route whose long polls fill their part leaves the rest to other routes.
+//! out to be streamed, so every request counts. A route whose long polls and streamed bodies fill their part leaves the
+//! rest to other routes.
 
 use std::{
     collections::BTreeMap,
@@ -25,7 +26,7 @@ use crate::body::Body;
 const OPEN_EIGHTHS: usize = 7;
 /// The same for a request that is known to stream, so that such requests leave room for short ones.
 const STREAM_EIGHTHS: usize = 6;
-/// A route may use the whole limit while its long polls are fewer than the open requests divided by this number.
+/// A route may use the whole limit while its waiting requests are fewer than the open requests divided by this number.
 const MINOR_DIVISOR: usize = 64;
 /// Time without a response after which a request is a long poll.
 const LONG_POLL_AFTER: Duration = Duration::from_millis(100);
@@ -38,8 +39,8 @@ pub(crate) struct Slot {
     route: Option<u64>,
 }
 
-/// Counts a request as a long poll of a route, until it is dropped.
-struct LongPoll<'a>(&'a Slot, u64);
+/// Counts a long poll or a streamed body as a waiting request of its route, until it is dropped.
+struct Waiting(Arc<Slot>);
 
 /// The open requests, by calling node.
 #[derive(Default)]
@@ -48,8 +49,8 @@ struct Open(Mutex<BTreeMap<NodeId, Counts>>);
 #[derive(Default)]
 struct Counts {
     all: usize,
-    /// The long polls among them, by route.
-    polls: BTreeMap<u64, usize>,
+    /// The long polls and the unannounced streams among them, by route.
+    waiting: BTreeMap<u64, usize>,
 }
 
 impl Slot {
@@ -85,11 +86,9 @@ impl Slot {
     }
 
     /// Poll this while the request awaits its response.
-    pub(crate) async fn detect_long_poll(&self) -> Infallible {
-        let Some(route) = self.route else { return pending().await };
+    pub(crate) async fn detect_long_poll(self: &Arc<Self>) -> Infallible {
         sleep(LONG_POLL_AFTER).await;
-        self.update(|counts| *counts.polls.entry(route).or_default() += 1);
-        let _poll = LongPoll(self, route);
+        let _waiting = Waiting::begin(self);
         pending().await
     }
 
@@ -98,9 +97,9 @@ impl Slot {
         if !body.is_streamed() {
             return body;
         }
-        let slot = Arc::clone(self);
+        let waiting = Waiting::begin(self);
         Body::of(body.frames().inspect(move |_| {
-            let _held = &slot;
+            let _held = &waiting;
         }))
     }
 
@@ -115,9 +114,19 @@ impl Slot {
 }
 
 impl Counts {
-    /// Whether there are long polls, and few of them are of this route.
+    /// Whether there are waiting requests, and few of them are of this route.
     fn is_minor(&self, route: u64) -> bool {
-        !self.polls.is_empty() && self.polls.get(&route).is_none_or(|polls| *polls < self.all / MINOR_DIVISOR)
+        !self.waiting.is_empty()
+            && self.waiting.get(&route).is_none_or(|waiting| *waiting < self.all / MINOR_DIVISOR)
+    }
+}
+
+impl Waiting {
+    fn begin(slot: &Arc<Slot>) -> Self {
+        if let Some(route) = slot.route {
+            slot.update(|counts| *counts.waiting.entry(route).or_default() += 1);
+        }
+        Self(Arc::clone(slot))
     }
 }
 
@@ -134,13 +143,14 @@ impl Drop for Slot {
     }
 }
 
-impl Drop for LongPoll<'_> {
+impl Drop for Waiting {
     fn drop(&mut self) {
-        let Self(slot, route) = *self;
-        slot.update(|counts| match counts.polls.get_mut(&route) {
-            Some(polls) if *polls > 1 => *polls -= 1,
+        let Self(slot) = self;
+        let Some(route) = slot.route else { return };
+        slot.update(|counts| match counts.waiting.get_mut(&route) {
+            Some(waiting) if *waiting > 1 => *waiting -= 1,
             _ => {
-                counts.polls.remove(&route);
+                counts.waiting.remove(&route);
             }
         });
     }
