@@ -311,8 +311,10 @@ impl http_body::Body for OpenBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<NextFrame>> {
         let polled = self.body.poll_next(cx);
-        if polled.is_pending() {
-            self.request.note_pending(cx);
+        match &polled {
+            Poll::Pending => self.request.note_pending(cx),
+            Poll::Ready(Some(Ok(frame))) => self.request.note_data(frame.data_ref().map_or(0, Bytes::len)),
+            Poll::Ready(_) => {}
         }
         polled
     }

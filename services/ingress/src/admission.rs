@@ -34,6 +34,7 @@ use crate::{
     descriptors::OpenFiles,
     headers,
     http2::{BATCH_LATENCIES, Load, Pace},
+    open_ended::TRANSFER_RATE_MIN,
 };
 
 /// Time without a request after which a connection gives way. Closing a busier one could lose its next request.
@@ -49,6 +50,8 @@ const WAITING_AFTER: Duration = Duration::from_millis(500);
 /// The same for any other request: the default timeout. A request without a timeout of its own must stay in its client's
 /// queue while its batch runs, because its time starts only here.
 const SLOW_CALL_WAITING_AFTER: Duration = BATCH_LATENCIES.end;
+/// The longest that the data of a response keeps it from counting as waiting.
+const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The requests of a connection are uploads, and no long polls, if they average more bytes than this.
 const POLL_BYTES_MAX: u64 = 16 << 10;
 /// The headers by which a request sets its timeout.
@@ -93,6 +96,8 @@ struct Places {
 pub struct OpenRequest {
     ticket: Arc<Ticket>,
     phase: Phase,
+    /// The bytes of the response that have not postponed its waiting yet.
+    unjudged_bytes: u64,
 }
 
 /// How a request counts against the limits of its connection.
@@ -195,7 +200,7 @@ impl Ticket {
         } else {
             Phase::Active(SLOW_CALL_WAITING_AFTER)
         };
-        OpenRequest { ticket: Arc::clone(self), phase }
+        OpenRequest { ticket: Arc::clone(self), phase, unjudged_bytes: 0 }
     }
 
     /// Whether a request may be served without a call of [`admit`](Self::admit).
@@ -281,6 +286,10 @@ impl Ticket {
         (self.open.load(Relaxed) > tolerated).then_some(requests)
     }
 
+    fn is_long_poll(&self, waited: Duration) -> bool {
+        self.pace.lock().is_long_poll(waited, self.load.waiting.load(Relaxed))
+    }
+
     fn has_large_requests(&self) -> bool {
         self.load.received_bytes.load(Relaxed) > POLL_BYTES_MAX * self.begun.load(Relaxed) as u64
     }
@@ -331,7 +340,7 @@ impl OpenRequest {
             if polled.is_pending() && !self.ticket.has_large_requests() {
                 if let Phase::Pending(timer) = &mut self.phase
                     && timer.is_elapsed()
-                    && self.ticket.pace.lock().explains_wait(start.elapsed())
+                    && !self.ticket.is_long_poll(start.elapsed())
                 {
                     timer.as_mut().reset(Instant::now() + WAITING_AFTER);
                 }
@@ -349,14 +358,25 @@ impl OpenRequest {
         response
     }
 
+    /// Call this for the data of the response. A transfer does not count as waiting.
+    pub const fn note_data(&mut self, bytes: usize) {
+        self.unjudged_bytes += bytes as u64;
+    }
+
     /// Call this whenever the body of the response is pending. It wakes `cx` when the request may count as waiting.
     pub fn note_pending(&mut self, cx: &mut Context<'_>) {
         if let Phase::Active(time) = self.phase {
             self.phase = Phase::Pending(Box::pin(sleep(time)));
         }
-        if let Phase::Pending(timer) = &mut self.phase
+        while let Phase::Pending(timer) = &mut self.phase
             && timer.poll_unpin(cx).is_ready()
         {
+            let bytes = std::mem::take(&mut self.unjudged_bytes);
+            let earned = Duration::from_millis(bytes.saturating_mul(1000) / TRANSFER_RATE_MIN);
+            if earned >= WAITING_AFTER {
+                timer.as_mut().reset(Instant::now() + earned.min(TRANSFER_PAUSE_MAX));
+                continue;
+            }
             self.phase = Phase::Waiting;
             self.ticket.load.waiting.fetch_add(1, Relaxed);
             self.ticket.load.announcer.wake();

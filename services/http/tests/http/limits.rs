@@ -3,7 +3,11 @@
 use std::future::pending;
 
 use axum::{Router, body::Body, routing::any};
-use futures_util::{future::join_all, stream};
+use futures_util::{
+    StreamExt as _,
+    future::{join_all, try_join_all},
+    stream,
+};
 use http::StatusCode;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -17,12 +21,21 @@ use tokio::{
 
 use crate::{fixture::*, proxy::connect};
 
+/// A body of 16 KiB per second, for two seconds.
+fn download() -> Body {
+    Body::from_stream(stream::iter(0..8).then(async |_| {
+        sleep(SECOND / 4).await;
+        Ok::<_, Failure>(pattern(4096))
+    }))
+}
+
 async fn limited(limit: Limit, max: usize) -> (Mesh, Proxy) {
     let router = Router::new()
         .route("/", any(async || ()))
         .route("/slow", any(async |_body: bytes::Bytes| sleep(6 * SECOND).await))
         .route("/report", any(async || sleep(SECOND * 3 / 4).await))
         .route("/feed", any(async || Body::from_stream(stream::pending::<Result<Vec<u8>, Failure>>())))
+        .route("/download", any(async || download()))
         .route("/poll", any(pending::<()>));
     let mut config = Config::default();
     config.set_limit(limit, max);
@@ -124,6 +137,35 @@ async fn a_batch_with_timeouts_keeps_its_backpressure() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_batch_of_downloads_keeps_its_backpressure() {
+    let (mesh, proxy) = limited(Limit::ForwardRequests, 2).await;
+    let mut sender = connect_http2(&mesh, &proxy).await;
+    let start = Instant::now();
+    let batch = (0..8).map(|_| sender.send_request(request("GET", "/download", 0)));
+    let read = async |response: Result<http::Response<_>, hyper::Error>| {
+        axum::body::to_bytes(Body::new(response.unwrap().into_body()), usize::MAX).await.unwrap().len()
+    };
+    let lengths = join_all(batch.map(async |response| read(response.await).await)).await;
+    assert_eq!(lengths, [32 << 10; 8]);
+    assert_eq!(start.elapsed().as_secs(), 8, "the batch must run two at a time");
+    drop(sender);
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_of_slow_gets_keeps_its_backpressure_before_its_first_answer() {
+    let (mesh, proxy) = limited(Limit::ForwardRequests, 256).await;
+    let mut sender = connect_http2(&mesh, &proxy).await;
+    let start = Instant::now();
+    for response in join_all((0..600).map(|_| sender.send_request(request("GET", "/slow", 0)))).await {
+        assert_eq!(response.unwrap().status(), 200);
+    }
+    assert!(start.elapsed() >= 12 * SECOND, "at most twice the limit may run: {:?}", start.elapsed());
+    drop(sender);
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn streams_and_long_polls_leave_room_on_their_http2_connection() {
     let (mesh, proxy) = limited(Limit::ForwardRequests, 2).await;
     let mut sender = connect_http2(&mesh, &proxy).await;
@@ -166,5 +208,16 @@ async fn long_polls_at_the_limit_leave_room_for_other_routes() {
     assert_eq!(client.send(post("")).await.unwrap().status(), 200);
     assert!(polls.try_join_next().is_none());
     drop(polls);
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn unannounced_streams_at_the_limit_leave_room_for_other_routes() {
+    let (mesh, _) = limited(Limit::SessionStreams, 8).await;
+    let client = client(&mesh, CALLER);
+    let feeds = try_join_all((0..7).map(|_| client.send(get("/feed")))).await.unwrap();
+    assert_eq!(client.send(get("/feed")).await.unwrap_err().reason(), qmesh::Reason::Overloaded);
+    assert_eq!(client.send(post("")).await.unwrap().status(), 200);
+    drop(feeds);
     finish(mesh).await;
 }

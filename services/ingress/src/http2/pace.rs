@@ -16,6 +16,9 @@ const IN_ORDER_MIN: usize = 3;
 const IN_ORDER_GAP_MAX: Duration = Duration::from_secs(2);
 /// An answer is still in order if it was overtaken by less than its latency divided by this number.
 const DISORDER_DIVISOR: u32 = 8;
+/// Maximum waiting requests to which a connection adds unanswered ones, until one has outlasted [`BATCH_LATENCIES`].
+/// Before its first answer, a batch looks like long polls.
+const UNPROVEN_WAITING_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pace {
@@ -25,6 +28,7 @@ pub(crate) struct Pace {
     /// From the request of the latest answer until that answer.
     latest: Option<Range<Instant>>,
     in_order: usize,
+    has_long_polls: bool,
 }
 
 impl Pace {
@@ -51,8 +55,17 @@ impl Pace {
         }
     }
 
+    /// Whether an unanswered request may join the connection's `waiting` ones.
+    pub(crate) fn is_long_poll(&mut self, waited: Duration, waiting: usize) -> bool {
+        if self.explains_wait(waited) {
+            return false;
+        }
+        self.has_long_polls |= waited >= BATCH_LATENCIES.end;
+        self.has_long_polls || waiting < UNPROVEN_WAITING_MAX
+    }
+
     /// Whether a request that has waited this long is likely part of a batch.
-    pub(crate) fn explains_wait(&self, waited: Duration) -> bool {
+    fn explains_wait(&self, waited: Duration) -> bool {
         let has_batch = self.batch_seen_at.is_some_and(|time| time.elapsed() < BATCH_LATENCIES.end);
         let has_queue = self.in_order >= IN_ORDER_MIN && self.recent().is_some();
         has_queue || (has_batch && waited < BATCH_LATENCIES.end)
@@ -83,5 +96,15 @@ mod tests {
             sleep(IN_ORDER_GAP_MAX).await;
             assert!(!pace.explains_wait(start.elapsed()));
         }
+    }
+
+    #[test]
+    fn one_long_poll_makes_room_for_any_number() {
+        let mut pace = Pace::default();
+        let young = Duration::from_secs(1);
+        assert!(pace.is_long_poll(young, UNPROVEN_WAITING_MAX - 1));
+        assert!(!pace.is_long_poll(young, UNPROVEN_WAITING_MAX));
+        assert!(pace.is_long_poll(BATCH_LATENCIES.end, UNPROVEN_WAITING_MAX));
+        assert!(pace.is_long_poll(young, 10 * UNPROVEN_WAITING_MAX));
     }
 }

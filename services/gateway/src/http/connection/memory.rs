@@ -56,12 +56,14 @@ impl http_body::Body for Charged {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         let Self { body, account, request } = &mut *self;
-        let hold =
-            |data: Bytes| if data.len() > UNCHARGED_DATA_BYTES_MAX { account.hold(data) } else { data };
         let polled = Pin::new(body).poll_frame(cx);
         if polled.is_pending() {
             request.note_pending(cx);
         }
+        let hold = |data: Bytes| {
+            request.note_data(data.len());
+            if data.len() > UNCHARGED_DATA_BYTES_MAX { account.hold(data) } else { data }
+        };
         polled.map_ok(|frame| frame.map_data(hold))
     }
 
