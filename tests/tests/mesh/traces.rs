@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, future::join_all};
 use opentelemetry::{
     Context as OtelContext, KeyValue,
     baggage::BaggageExt as _,
@@ -28,6 +28,7 @@ pub(crate) trait Traced {
     #[idempotent]
     async fn panics_once(&self) -> u64;
     async fn wait(&self, millis: u64);
+    async fn work(&mut self, millis: u64);
     /// Calls `tests.Below` twice: at once, and after a pause.
     async fn nested(&self, cx: &Context) -> Result<String, Failure>;
 }
@@ -70,6 +71,10 @@ impl Traced for Service {
 
     async fn wait(&self, millis: u64) {
         sleep(Duration::from_millis(millis)).await;
+    }
+
+    async fn work(&mut self, millis: u64) {
+        self.wait(millis).await;
     }
 
     async fn nested(&self, cx: &Context) -> Result<String, Failure> {
@@ -176,6 +181,24 @@ async fn a_call_of_every_shape_is_one_trace() {
     let mut cancelled = unary("wait", "=cancelled !cancelled (error)", "=cancelled !cancelled (error)");
     cancelled[4] += " (error)";
     assert_eq!(tree(&spans, 5).await, cancelled);
+    TestMesh::shut_down(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_server_span_outlasts_its_call_under_load() {
+    let mesh = TestMesh::new();
+    let (spans, nodes) = three_nodes(&mesh, Sampling::Always).await;
+    let client = nodes[2].client::<TracedClient>();
+    let timeout = secs(1);
+    let call = async |number: u32| {
+        sleep(millis(25) * number).await;
+        client.work(50).timeout(timeout).await
+    };
+    let answered = join_all((0..200).map(call)).await.into_iter().flatten().count();
+    assert!((100..200).contains(&answered), "{answered}");
+    let queued = spans.all().into_iter().filter(|(_, span)| span.name == "queue");
+    let longest = queued.map(|(_, span)| span.end_time.duration_since(span.start_time).unwrap()).max();
+    assert!((timeout / 2..timeout).contains(&longest.unwrap()), "{longest:?}");
     TestMesh::shut_down(nodes).await;
 }
 

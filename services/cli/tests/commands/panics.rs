@@ -3,7 +3,10 @@
 use std::fs;
 
 use qmesh::{ActorInfo, ActorState};
-use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
+use qmesh_test_support::{
+    process::STEP_TIMEOUT,
+    wait::{eventually, within},
+};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -13,6 +16,7 @@ use tokio::{
 use crate::{
     gateway::exchange,
     host::{Host, NodeProcess},
+    supervision::{pids, runs},
 };
 
 /// Starts a node that panics at the path in the file `NAME.panic`.
@@ -147,6 +151,8 @@ async fn slow_tunnels_and_other_ports_survive_a_panic_in_each_loop() {
     let _tunnel = start(&host, "db", &format!("expose {} --as db", url.trim_start_matches("http://"))).await;
     let _site = start(&host, "site", &format!("expose {url} --as site")).await;
     let _nats = start(&host, "nats", "topic serve --nats 0 --tokens tokens").await;
+    let _qight = start(&host, "qight", "mailbox serve --qight 0 --on-stop keep").await;
+    let _qtalk = start(&host, "qtalk", "gateway 0 --qtalk 0 --gopherpipe 0").await;
     let mut forwarder = start(&host, "forward", "forward db").await;
     let port = forwarder.next().await;
     let address = port["address"].as_str().unwrap().trim_start_matches("tcp://");
@@ -155,6 +161,8 @@ async fn slow_tunnels_and_other_ports_survive_a_panic_in_each_loop() {
         ("db", &["db/health", "db/connections"][..]),
         ("site", &["site/health"]),
         ("nats", &["listener/nats://", "callers/"]),
+        ("qight", &["listener/qight://"]),
+        ("qtalk", &["listener/qtalk", "listener/gopherpipe"]),
         ("forward", &["listener/forward+"]),
     ] {
         say(&mut open).await;
@@ -162,4 +170,25 @@ async fn slow_tunnels_and_other_ports_survive_a_panic_in_each_loop() {
     }
     say(&mut open).await;
     say(&mut TcpStream::connect(address).await.unwrap()).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn slow_up_keeps_one_process_per_copy_through_a_panic_in_each_loop() {
+    let host = Host::new();
+    fs::write(host.path().join("Procfile"), "web: sh web.sh").unwrap();
+    fs::write(host.path().join("web.sh"), "echo $$ >> pids; exec sleep 300").unwrap();
+    let up = start(&host, "up", "up --watch --no-mailboxes --no-replicas").await;
+    let all_pids = || fs::read_to_string(host.path().join("pids")).unwrap();
+    let running = || all_pids().lines().filter(|pid| runs(&pid.parse().unwrap())).count();
+    pids(&host, 0).await;
+
+    panic_everywhere(&host, "up", &["procfile", "watch", "store-registry", "program/web"]).await;
+    within(STEP_TIMEOUT, "the program runs once", || running() == 1).await;
+    fs::write(host.path().join("web.sh"), "echo $$ >> pids; touch changed; exec sleep 300").unwrap();
+    within(STEP_TIMEOUT, "a change restarts it", || host.path().join("changed").exists()).await;
+    assert_eq!(running(), 1, "{}", all_pids());
+    up.signal("INT");
+    assert_eq!(up.exited().await, 0);
+    assert_eq!(running(), 0);
 }
