@@ -148,7 +148,11 @@ async fn resolve(host: Arc<dyn Host>, wait: Arc<Wait>, stage: Stage) -> Option<S
     } else if !is_reentrant && wait.deadline.is_some() && stage != Stage::LastChance {
         return None;
     } else if stage == Stage::Stalled {
-        return Some((search::grace_end(wait.deadline), Stage::GraceEnded, Arc::downgrade(&wait)));
+        return Some((
+            search::grace_end(wait.deadline, is_reentrant),
+            Stage::GraceEnded,
+            Arc::downgrade(&wait),
+        ));
     } else {
         Reason::DeadlineExceeded
     };

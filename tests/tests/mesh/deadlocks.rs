@@ -169,9 +169,19 @@ async fn crossing_uploads_fail_although_they_have_no_deadline() {
             kind.client(&node, first).relay(next, Receiver::from_stream(stream::pending())).await
         };
         let uploads = join_all([("a", "b"), ("b", "a")].map(upload));
-        let results = timeout(kind.cycle_limit(), uploads).await.expect("the cycle ends");
+        let results = timeout(secs(31), uploads).await.expect("the cycle ends");
         assert!(format!("{results:?}").contains("in a cycle"), "{kind:?}: {results:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_outlasts_the_timeout_of_a_call_that_crosses_it() {
+    let kind = Kind::Plain;
+    let mesh = kind.start(None).await;
+    let node = qmesh::NodeRef::from(&mesh.node(1));
+    let read = kind.client(&node, "a").try_read("b", 5000, false);
+    let upload = kind.client(&node, "b").relay("a", Receiver::from_stream(stream::pending()));
+    assert_eq!(tokio::join!(read, upload), (Ok(false), Ok(())));
 }
 
 #[tokio::test(start_paused = true)]

@@ -141,7 +141,7 @@ impl Context {
                 && (is_reentrant || self.deadline().is_none() || edges == Edges::All)
             {
                 if edges == Edges::Awaited && !has_found_cycle {
-                    grace_end = Some(search::grace_end(self.deadline()));
+                    grace_end = Some(search::grace_end(self.deadline(), is_reentrant));
                     continue;
                 }
                 // The path ends with this service.

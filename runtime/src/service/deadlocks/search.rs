@@ -15,6 +15,8 @@ use crate::{
 pub(super) const SEARCH_AFTER: Duration = Duration::from_millis(100);
 /// How long a re-entrant cycle lasts at least, unless it has only entities. A handler may leave it by a timeout of its own.
 const CYCLE_GRACE: Duration = Duration::from_secs(2);
+/// The same for a crossing call without a deadline. The default timeout of the other call ends the cycle earlier.
+const CROSSING_GRACE: Duration = Duration::from_secs(30);
 /// A call adds one part in this many of its remaining time to that, so that the earliest deadline ends the cycle.
 const GRACE_DIVISOR: u32 = 16;
 /// Maximum handlers visited in one search for a cycle. An undetected cycle lasts until a deadline expires.
@@ -53,9 +55,10 @@ pub(super) struct Path {
 }
 
 /// When a call fails if the cycle that it has just found still exists.
-pub(super) fn grace_end(deadline: Option<Instant>) -> Instant {
+pub(super) fn grace_end(deadline: Option<Instant>, is_reentrant: bool) -> Instant {
     let now = Instant::now();
-    now + CYCLE_GRACE + (deadline.unwrap_or(now) - now) / GRACE_DIVISOR
+    let grace = if is_reentrant { CYCLE_GRACE } else { CROSSING_GRACE };
+    now + grace + (deadline.unwrap_or(now) - now) / GRACE_DIVISOR
 }
 
 /// The time of a queued call's last search, which follows all edges. `None` if the call times out soon anyway.
