@@ -211,7 +211,7 @@ impl StoreGuard {
         }
         match registry::register(node, registry, service, id, replaces).await {
             Ok((registered, _)) if registered == id => {
-                self.owes_replacement.store(false, Relaxed);
+                self.note_registration(id);
                 Ok(())
             }
             Ok((registered, other)) => {
@@ -243,16 +243,19 @@ impl StoreGuard {
                 continue;
             }
             match registry::register(node, registry, service, id, true).await {
-                Ok(_) => {
-                    self.owes_replacement.store(false, Relaxed);
-                    tracing::info!(target: "qmesh::store", service = &**service, %id, "the accepted store is registered");
-                }
+                Ok(_) => self.note_registration(id),
                 Err(why) => {
                     tracing::warn!(target: "qmesh::store", service = &**service, why, "the store was not registered");
                 }
             }
         }
         pending().await
+    }
+
+    fn note_registration(&self, id: StoreId) {
+        if self.owes_replacement.swap(false, Relaxed) {
+            tracing::info!(target: "qmesh::store", service = &*self.service, %id, "the accepted store is registered");
+        }
     }
 
     /// Records the store that has won a conflict, so that [`admit`](Self::admit) refuses `table` from now on.
