@@ -22,11 +22,13 @@ use tokio::time::sleep;
 
 use crate::body::Body;
 
-/// The eighths of the limit that the open requests of one node may take, to all HTTP services of this node.
-const OPEN_EIGHTHS: usize = 7;
+/// The sixteenths of the limit that the open requests of one node may take, to all HTTP services of this node.
+const OPEN_SIXTEENTHS: usize = 14;
 /// The same for a request that is known to stream, so that such requests leave room for short ones.
-const STREAM_EIGHTHS: usize = 6;
-/// A route may use the whole limit while its waiting requests are fewer than the open requests divided by this number.
+const STREAM_SIXTEENTHS: usize = 12;
+/// The same for a minor route. The rest stays free for the streams of other services.
+const MINOR_SIXTEENTHS: usize = 15;
+/// A route is minor while its waiting requests are fewer than the open requests divided by this number.
 const MINOR_DIVISOR: usize = 64;
 /// Time without a response after which a request is a long poll.
 const LONG_POLL_AFTER: Duration = Duration::from_millis(100);
@@ -67,12 +69,12 @@ impl Slot {
         let open = node.extension(Open::default);
         let mut by_caller = open.0.lock();
         let counts = by_caller.entry(caller.id()).or_default();
-        let eighths = match route {
-            None => STREAM_EIGHTHS,
-            Some(route) if counts.is_minor(route) => 8,
-            Some(_) => OPEN_EIGHTHS,
+        let sixteenths = match route {
+            None => STREAM_SIXTEENTHS,
+            Some(route) if counts.is_minor(route) => MINOR_SIXTEENTHS,
+            Some(_) => OPEN_SIXTEENTHS,
         };
-        if counts.all >= limiter.max().saturating_mul(eighths).div_ceil(8) && caller.id() != node.id() {
+        if counts.all >= limiter.max().saturating_mul(sixteenths).div_ceil(16) && caller.id() != node.id() {
             limiter.report();
             let why = format!(
                 "{caller} has {} open requests at this node; add instances of the service",

@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture};
-use http::{HeaderName, Method, Request, Response, Version};
+use http::{HeaderName, Method, Request, Response, Version, header::CONTENT_LENGTH};
 use http_body::SizeHint;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -224,6 +224,7 @@ impl Proxy {
             async move {
                 let response = open.responding(pin!(shared.0.respond(&shared.1, &ticket, request))).await;
                 let response = response.unwrap_or_else(|failure| problem(&failure));
+                open.begin_body(response.headers().contains_key(CONTENT_LENGTH));
                 Ok::<_, Infallible>(response.map(|body| OpenBody { body, request: open }))
             }
         });

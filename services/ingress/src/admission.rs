@@ -34,7 +34,7 @@ use crate::{
     descriptors::OpenFiles,
     headers,
     http2::{BATCH_LATENCIES, Load, Pace},
-    open_ended::TRANSFER_RATE_MIN,
+    open_ended::{ENDLESS_AGE_MIN, TRANSFER_RATE_MIN},
 };
 
 /// Time without a request after which a connection gives way. Closing a busier one could lose its next request.
@@ -98,6 +98,8 @@ pub struct OpenRequest {
     phase: Phase,
     /// The bytes of the response that have not postponed its waiting yet.
     unjudged_bytes: u64,
+    /// When a response without a length counts as endless, whatever its data.
+    endless_at: Option<Instant>,
 }
 
 /// How a request counts against the limits of its connection.
@@ -200,7 +202,7 @@ impl Ticket {
         } else {
             Phase::Active(SLOW_CALL_WAITING_AFTER)
         };
-        OpenRequest { ticket: Arc::clone(self), phase, unjudged_bytes: 0 }
+        OpenRequest { ticket: Arc::clone(self), phase, unjudged_bytes: 0, endless_at: None }
     }
 
     /// Whether a request may be served without a call of [`admit`](Self::admit).
@@ -352,10 +354,19 @@ impl OpenRequest {
         if start.elapsed() >= BATCH_LATENCIES.start {
             self.ticket.pace.lock().note_answer(start);
         }
-        if !matches!(self.phase, Phase::Waiting) {
-            self.phase = Phase::Active(WAITING_AFTER);
-        }
         response
+    }
+
+    /// Call this before the body of the response. One with a length is a download, however long its head took.
+    pub fn begin_body(&mut self, has_length: bool) {
+        match self.phase {
+            Phase::Fixed => return,
+            Phase::Waiting if !has_length => return,
+            Phase::Waiting => self.end_waiting(),
+            Phase::Active(_) | Phase::Pending(_) => {}
+        }
+        self.phase = Phase::Active(WAITING_AFTER);
+        self.endless_at = (!has_length).then(|| Instant::now() + ENDLESS_AGE_MIN);
     }
 
     /// Call this for the data of the response. A transfer does not count as waiting.
@@ -373,8 +384,9 @@ impl OpenRequest {
         {
             let bytes = std::mem::take(&mut self.unjudged_bytes);
             let earned = Duration::from_millis(bytes.saturating_mul(1000) / TRANSFER_RATE_MIN);
-            if earned >= WAITING_AFTER {
-                timer.as_mut().reset(Instant::now() + earned.min(TRANSFER_PAUSE_MAX));
+            let now = Instant::now();
+            if earned >= WAITING_AFTER && self.endless_at.is_none_or(|time| now < time) {
+                timer.as_mut().reset(now + earned.min(TRANSFER_PAUSE_MAX));
                 continue;
             }
             self.phase = Phase::Waiting;
@@ -382,13 +394,17 @@ impl OpenRequest {
             self.ticket.load.announcer.wake();
         }
     }
+
+    fn end_waiting(&self) {
+        self.ticket.load.waiting.fetch_sub(1, Relaxed);
+        self.ticket.load.announcer.wake();
+    }
 }
 
 impl Drop for OpenRequest {
     fn drop(&mut self) {
         if matches!(self.phase, Phase::Waiting) {
-            self.ticket.load.waiting.fetch_sub(1, Relaxed);
-            self.ticket.load.announcer.wake();
+            self.end_waiting();
         }
         if self.ticket.open.fetch_sub(1, Relaxed) == 1 {
             self.ticket.changed.notify_one();

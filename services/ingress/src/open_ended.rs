@@ -18,7 +18,7 @@ const ENDLESS_GRACE: Duration = Duration::from_secs(1);
 /// answer, thus finishes if it has ten events per second.
 const GRACE_PER_EVENT: Duration = Duration::from_millis(100);
 /// An exchange counts as endless if it is older than this and than the drain timeout when the drain begins.
-const ENDLESS_AGE_MIN: Duration = Duration::from_secs(25);
+pub(crate) const ENDLESS_AGE_MIN: Duration = Duration::from_secs(25);
 /// Streams that have averaged this many bytes per second are a transfer. An uploaded item counts as at least that many.
 pub(crate) const TRANSFER_RATE_MIN: u64 = 4 << 10;
 /// A stream that has waited this long for its reader is a transfer too.

@@ -21,21 +21,24 @@ use tokio::{
 
 use crate::{fixture::*, proxy::connect};
 
-/// A body of 16 KiB per second, for two seconds.
-fn download() -> Body {
-    Body::from_stream(stream::iter(0..8).then(async |_| {
+/// A body of 16 KiB per second.
+fn download(seconds: usize) -> Body {
+    Body::from_stream(stream::iter(0..4 * seconds).then(async |_| {
         sleep(SECOND / 4).await;
         Ok::<_, Failure>(pattern(4096))
     }))
 }
 
 async fn limited(limit: Limit, max: usize) -> (Mesh, Proxy) {
+    let feed = any(async || Body::from_stream(stream::pending::<Result<Vec<u8>, Failure>>()));
     let router = Router::new()
         .route("/", any(async || ()))
         .route("/slow", any(async |_body: bytes::Bytes| sleep(6 * SECOND).await))
         .route("/report", any(async || sleep(SECOND * 3 / 4).await))
-        .route("/feed", any(async || Body::from_stream(stream::pending::<Result<Vec<u8>, Failure>>())))
-        .route("/download", any(async || download()))
+        .route("/feed", feed.clone())
+        .route("/feed/{name}", feed)
+        .route("/download", any(async || download(2)))
+        .route("/ticker", any(async || download(3600)))
         .route("/poll", any(pending::<()>));
     let mut config = Config::default();
     config.set_limit(limit, max);
@@ -153,6 +156,21 @@ async fn a_batch_of_downloads_keeps_its_backpressure() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_busy_stream_without_an_end_leaves_its_http2_limit() {
+    let (mesh, proxy) = limited(Limit::ForwardRequests, 1).await;
+    let mut sender = connect_http2(&mesh, &proxy).await;
+    let ticker = Body::new(sender.send_request(request("GET", "/ticker", 0)).await.unwrap().into_body());
+    tokio::select! {
+        read = axum::body::to_bytes(ticker, usize::MAX) => panic!("the stream has ended: {:?}", read.err()),
+        response = timeout(30 * SECOND, sender.send_request(request("POST", "/", 0))) => {
+            assert_eq!(response.unwrap().unwrap().status(), 200);
+        }
+    }
+    drop(sender);
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_batch_of_slow_gets_keeps_its_backpressure_before_its_first_answer() {
     let (mesh, proxy) = limited(Limit::ForwardRequests, 256).await;
     let mut sender = connect_http2(&mesh, &proxy).await;
@@ -218,6 +236,19 @@ async fn unannounced_streams_at_the_limit_leave_room_for_other_routes() {
     let feeds = try_join_all((0..7).map(|_| client.send(get("/feed")))).await.unwrap();
     assert_eq!(client.send(get("/feed")).await.unwrap_err().reason(), qmesh::Reason::Overloaded);
     assert_eq!(client.send(post("")).await.unwrap().status(), 200);
+    drop(feeds);
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_of_many_routes_leave_a_channel_for_other_services() {
+    let (mesh, _) = limited(Limit::SessionStreams, 16).await;
+    let client = client(&mesh, CALLER);
+    let mut feeds = Vec::new();
+    for name in 'a'..='o' {
+        feeds.push(client.send(get(&format!("/feed/{name}"))).await.unwrap());
+    }
+    assert_eq!(client.send(get("/feed/p")).await.unwrap_err().reason(), qmesh::Reason::Overloaded);
     drop(feeds);
     finish(mesh).await;
 }

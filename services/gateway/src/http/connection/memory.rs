@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response};
+use http::{Request, Response, header::CONTENT_LENGTH};
 use http_body::{Frame, SizeHint};
 use qmesh_ingress::{admission::OpenRequest, budget::Account};
 
@@ -39,8 +39,9 @@ pub(super) fn request_bytes<B>(request: &Request<B>) -> usize {
 pub(super) fn charge(
     mut response: Response<Body>,
     connection: &Account,
-    request: OpenRequest,
+    mut request: OpenRequest,
 ) -> Response<Charged> {
+    request.begin_body(response.headers().contains_key(CONTENT_LENGTH));
     let account = response.extensions_mut().remove().unwrap_or_else(|| connection.clone());
     response.map(|body| Charged { body, account, request })
 }
