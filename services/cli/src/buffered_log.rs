@@ -1,5 +1,7 @@
 //! Buffers a node's log during startup, so that the startup summary appears first.
 
+mod queue;
+
 use std::{
     io::{self, IsTerminal as _, Write as _},
     mem,
@@ -9,6 +11,8 @@ use std::{
 };
 
 use tokio::time::sleep;
+
+use self::queue::Queue;
 
 /// Maximum time that a node on a terminal buffers its log, so that its summary appears first.
 const BUFFER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,6 +28,7 @@ enum State {
     /// The lines so far.
     Buffering(Vec<u8>),
     Released,
+    Queued(Queue),
 }
 
 // === impl BufferedLog ===
@@ -40,9 +45,27 @@ impl BufferedLog {
     /// Flushes the buffer. Later lines are written immediately.
     pub(crate) fn release(&self) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let State::Buffering(lines) = mem::replace(&mut *state, State::Released) {
+        if let State::Buffering(lines) = &*state {
             // If standard error is closed, there is nowhere to report that.
-            io::stderr().write_all(&lines).ok();
+            io::stderr().write_all(lines).ok();
+            *state = State::Released;
+        }
+    }
+
+    /// Like [`release`](Self::release), but later lines never wait for the reader.
+    pub(crate) fn release_to_queue(&self) -> io::Result<()> {
+        self.release();
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = State::Queued(Queue::start()?);
+        Ok(())
+    }
+
+    /// Writes what is left, before the process exits.
+    pub(crate) fn finish(&self) {
+        self.release();
+        let state =
+            mem::replace(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner), State::Released);
+        if let State::Queued(queue) = state {
+            queue.finish();
         }
     }
 
@@ -76,10 +99,15 @@ impl io::Write for BufferedLog {
                 io::stderr().write(text)
             }
             State::Released => io::stderr().write(text),
+            State::Queued(queue) => {
+                queue.push(text);
+                Ok(text.len())
+            }
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+        // Standard error has no buffer, and its lock may be held by a blocked write.
+        Ok(())
     }
 }

@@ -71,7 +71,7 @@ fn main() -> ExitCode {
     let buffer = log.buffer.clone();
     let outcome = run(args, settings, log);
     // Flush the log first, so that an error is printed last.
-    buffer.release();
+    buffer.finish();
     outcome.unwrap_or_else(|error| exit::report(&error, output))
 }
 

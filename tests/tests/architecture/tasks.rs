@@ -49,6 +49,11 @@ const UNNAMED: &[(&str, usize, &str)] = &[
     ("runtime/src/task/executor.rs", 3, MECHANISM),
     ("runtime/src/telemetry/watch.rs", 1, GROUPED),
     ("runtime/src/testing/checks.rs", 1, "it checks a simulated mesh from outside"),
+    (
+        "services/cli/src/buffered_log/queue.rs",
+        1,
+        "the thread writes the log, also after the node has stopped",
+    ),
     ("services/cli/src/commands/call/input.rs", 1, NO_SERVER),
     ("services/cli/src/commands/import/qtalk.rs", 1, "it starts a process"),
     ("services/cli/src/commands/load.rs", 1, ONE_CALL),

@@ -81,7 +81,8 @@ pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) 
     if output == OutputFormat::Table {
         output::line("\nCtrl-C stops all programs. Their output follows.\n")?;
     }
-    process.log.buffer.release();
+    // The programs' output can fill a shared terminal or pipe, which must not stop the node or the supervisors.
+    process.log.buffer.release_to_queue()?;
     let log = Arc::new(MergedLog::new(copies.iter().map(|copy| copy.name.clone()).collect(), output));
     // The watcher reads the files first, so that it misses no change.
     let watcher = Watcher::new(args.watch, application, &copies, &args.node)?;

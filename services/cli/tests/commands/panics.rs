@@ -152,7 +152,8 @@ async fn slow_tunnels_and_other_ports_survive_a_panic_in_each_loop() {
     let _site = start(&host, "site", &format!("expose {url} --as site")).await;
     let _nats = start(&host, "nats", "topic serve --nats 0 --tokens tokens").await;
     let _qight = start(&host, "qight", "mailbox serve --qight 0 --on-stop keep").await;
-    let _qtalk = start(&host, "qtalk", "gateway 0 --qtalk 0 --gopherpipe 0").await;
+    let ports = "--qtalk tcp://127.0.0.1:0 --gopherpipe 0 --without-proof anonymous --gateway-allow *";
+    let _qtalk = start(&host, "qtalk", &format!("gateway 0 {ports}")).await;
     let mut forwarder = start(&host, "forward", "forward db").await;
     let port = forwarder.next().await;
     let address = port["address"].as_str().unwrap().trim_start_matches("tcp://");

@@ -1,6 +1,11 @@
 //! `qmesh up`, with shell lines and `qmesh serve` as programs.
 
-use std::{fs, process::Stdio};
+use std::{
+    fs,
+    io::Write as _,
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    process::Stdio,
+};
 
 use qmesh_test_support::{
     process::{self, STEP_TIMEOUT},
@@ -169,6 +174,24 @@ async fn a_closed_output_stops_the_programs() {
 }
 
 #[tokio::test]
+async fn a_paused_reader_of_the_log_stops_neither_restarts_nor_the_exit() {
+    let host = host_with("web: echo $$ >> pids; until [ -e full ]; do sleep 0.05; done; exit 1");
+    let (_unread, mut log) = UnixStream::pair().unwrap();
+    let mut command = host.command(&[&BARE[..], &["-ojson"]].concat());
+    command.env("RUST_LOG", "info").stderr(OwnedFd::from(log.try_clone().unwrap()));
+    let up = Subprocess::start(&mut command);
+    pids(&host, 0).await;
+    log.set_nonblocking(true).unwrap();
+    while log.write(&[0; 64]).is_ok() {}
+    log.set_nonblocking(false).unwrap();
+    write(&host, "full", "");
+    pids(&host, 2).await;
+    assert!(host.json(&["tree"]).await.to_string().contains("program/web"));
+    up.signal("TERM");
+    assert_eq!(up.exited().await.code, 0);
+}
+
+#[tokio::test]
 async fn a_crash_loop_is_reported_and_a_change_restarts_only_its_program() {
     let host = host_with("web: sh web.sh\nother: echo $$ >> pids; read input");
     write(&host, "web.sh", "exit 7");
@@ -316,7 +339,7 @@ async fn slow_an_accepted_file_is_registered_when_the_first_host_returns() {
     waiting.exited().await;
 
     let _accepted = up(&attic, &["--accept-store", &id]).await;
-    attic.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
+    cellar.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
     let _first = up(&cellar, &[]).await;
     let is_registered =
         || fs::read_to_string(cellar.path().join(".qmesh/stores.json")).unwrap().contains(&id);
