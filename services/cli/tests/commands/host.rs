@@ -143,12 +143,14 @@ impl Host {
         }
     }
 
-    /// Runs a shell line on a terminal, and returns the output. The line invokes the program as `$qmesh`.
+    /// Runs a shell line on a terminal, and returns the output.
     #[cfg(target_os = "linux")]
     pub(crate) async fn on_a_terminal(&self, line: &str) -> Vec<u8> {
         let mut shell = self.environment(Command::new("script"));
-        shell.args(["--quiet", "--return", "--command", line, "/dev/null"]);
-        shell.env("qmesh", env!("CARGO_BIN_EXE_qmesh")).env("TERM", "xterm").env("SHELL", "/bin/sh");
+        // The path of a checkout may need quotes, so the program is found by its name.
+        let line = format!("PATH=${{program%/*}}:$PATH; {line}");
+        shell.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
+        shell.env("program", env!("CARGO_BIN_EXE_qmesh")).env("TERM", "xterm").env("SHELL", "/bin/sh");
         let written = tokio::time::timeout(STEP_TIMEOUT, shell.stdin(Stdio::null()).output()).await;
         written.unwrap_or_else(|_| panic!("{line} did not exit in time")).unwrap().stdout
     }

@@ -120,7 +120,7 @@ async fn an_export_shows_its_progress_on_a_terminal() {
     let _nodes = start_mailbox_nodes(&host, &["a", "b"]).await;
     send(&host).await;
     assert_eq!(host.run_with_bytes(&["mailbox", "send", "large"], &vec![0xff; 4 << 20]).await.code, 0);
-    let shown = host.on_a_terminal("$qmesh mailbox export mail.jsonl").await;
+    let shown = host.on_a_terminal("qmesh mailbox export mail.jsonl").await;
     assert!(String::from_utf8_lossy(&shown).contains(" of 5 messages"));
 }
 

@@ -3,10 +3,7 @@
 use std::fs;
 
 use qmesh::{ActorInfo, ActorState};
-use qmesh_test_support::{
-    process::STEP_TIMEOUT,
-    wait::{eventually, within},
-};
+use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
 use serde_json::Value;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -16,7 +13,6 @@ use tokio::{
 use crate::{
     gateway::exchange,
     host::{Host, NodeProcess},
-    supervision::{pids, runs},
 };
 
 /// Starts a node that panics at the path in the file `NAME.panic`.
@@ -173,9 +169,14 @@ async fn slow_tunnels_and_other_ports_survive_a_panic_in_each_loop() {
     say(&mut TcpStream::connect(address).await.unwrap()).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 #[ignore = "slow"]
 async fn slow_up_keeps_one_process_per_copy_through_a_panic_in_each_loop() {
+    use qmesh_test_support::wait::within;
+
+    use crate::supervision::{pids, runs};
+
     let host = Host::new();
     fs::write(host.path().join("Procfile"), "web: sh web.sh").unwrap();
     fs::write(host.path().join("web.sh"), "echo $$ >> pids; exec sleep 300").unwrap();

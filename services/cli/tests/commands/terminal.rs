@@ -20,7 +20,7 @@ async fn screen(host: &Host, columns: u16, line: &str) -> Vec<String> {
 async fn the_demo_removes_its_progress_bars() {
     let host = Host::new();
     std::fs::write(host.path().join("text"), "to be or not to be\n".repeat(400)).unwrap();
-    let shown = screen(&host, 80, "$qmesh demo text --batch 2 --pace 60").await;
+    let shown = screen(&host, 80, "qmesh demo text --batch 2 --pace 60").await;
     assert!(!shown.iter().any(|line| line.contains('━') || line.contains('─')), "{shown:#?}");
     assert!(
         shown.iter().any(|line| line.contains("WARN")),
@@ -35,8 +35,8 @@ async fn the_demo_removes_its_progress_bars() {
 #[ignore = "needs `script` of util-linux"]
 async fn the_startup_summary_precedes_the_log() {
     let host = Host::new();
-    let line = "RUST_LOG=qmesh=info $qmesh dev --no-mdns & \
-                until $qmesh health >/dev/null 2>&1; do sleep 0.1; done; kill $!; wait $!";
+    let line = "RUST_LOG=qmesh=info qmesh dev --no-mdns & \
+                until qmesh health >/dev/null 2>&1; do sleep 0.1; done; kill $!; wait $!";
     let shown = screen(&host, 80, line).await;
     let line_of = |text: &str| {
         let found = shown.iter().position(|line| line.contains(text));
@@ -59,17 +59,17 @@ async fn tables_fit_without_splitting_words() {
     let host = Host::new();
     let dev = host.plain_dev().await;
     let address = dev.url();
-    let unknown = screen(&host, 0, "$qmesh nodes").await;
+    let unknown = screen(&host, 0, "qmesh nodes").await;
     assert!(unknown[1].starts_with("dev ") && unknown[1].contains("clock.Clock, echo.Echo"), "{unknown:#?}");
-    let usual = screen(&host, 80, "$qmesh nodes").await;
+    let usual = screen(&host, 80, "qmesh nodes").await;
     assert!(usual.iter().any(|line| line.contains(address)), "{usual:#?}");
     for command in ["nodes", "services"] {
-        let shown = screen(&host, 40, &format!("$qmesh {command}")).await;
-        let all = screen(&host, 0, &format!("$qmesh {command}")).await.join(" ");
+        let shown = screen(&host, 40, &format!("qmesh {command}")).await;
+        let all = screen(&host, 0, &format!("qmesh {command}")).await.join(" ");
         let table = shown.iter().take_while(|line| !line.starts_with('('));
         assert!(table.flat_map(|line| line.split_whitespace()).all(|word| all.contains(word)), "{shown:#?}");
     }
-    let tree = screen(&host, 40, "$qmesh tree").await;
+    let tree = screen(&host, 40, "qmesh tree").await;
     assert!(tree.iter().any(|line| line.starts_with("├─ service/clock.Clock  ")), "{tree:#?}");
 }
 
@@ -77,10 +77,10 @@ async fn tables_fit_without_splitting_words() {
 #[ignore = "needs `script` of util-linux"]
 async fn errors_are_wrapped_at_word_boundaries() {
     let host = Host::new();
-    let call = "$qmesh call echo.Echo/Say hello";
+    let call = "qmesh call echo.Echo/Say hello";
     let all = screen(&host, 0, call).await.join(" ");
     assert!(all.contains("put the JSON in single quotes"), "{all}");
-    for line in [call, "$qmesh serve echo.Ego", "$qmesh call echo.Echo/Say --timeout 1,000ms"] {
+    for line in [call, "qmesh serve echo.Ego", "qmesh call echo.Echo/Say --timeout 1,000ms"] {
         let all = screen(&host, 0, line).await.join(" ");
         let shown = screen(&host, 50, line).await;
         let words = shown.iter().flat_map(|line| line.split_whitespace());
@@ -93,9 +93,9 @@ async fn errors_are_wrapped_at_word_boundaries() {
 async fn a_limited_terminal_gets_no_colours_and_no_dashboard() {
     let host = Host::new();
     let _dev = host.dev().await;
-    let written = host.on_a_terminal("TERM=dumb $qmesh nodes").await;
+    let written = host.on_a_terminal("TERM=dumb qmesh nodes").await;
     assert!(!written.contains(&b'\x1b') && written.starts_with(b"NODE"), "{}", written.escape_ascii());
-    let top = screen(&host, 0, "$qmesh top").await;
+    let top = screen(&host, 0, "qmesh top").await;
     assert!(
         top[0].contains("needs the terminal size") && top[1].contains("stty cols 80"),
         "{:#?}",
@@ -109,8 +109,8 @@ async fn times_are_in_the_local_time_zone() {
     let host = Host::new();
     let _dev = host.dev().await;
     let at = |shown: &[String]| shown[0].split("  ").next().unwrap().to_owned();
-    let east = at(&screen(&host, 80, "TZ='<+05>-5' $qmesh events --kind started").await);
-    let west = at(&screen(&host, 80, "TZ='<-03>3' $qmesh events --kind started").await);
+    let east = at(&screen(&host, 80, "TZ='<+05>-5' qmesh events --kind started").await);
+    let west = at(&screen(&host, 80, "TZ='<-03>3' qmesh events --kind started").await);
     assert!(east.ends_with("+05") && west.ends_with("-03"), "{east} {west}");
     let hour = |at: &str| at.split([' ', ':']).nth(1).unwrap().parse::<u32>().unwrap();
     assert_eq!((hour(&east) + 24 - hour(&west)) % 24, 8, "{east} {west}");

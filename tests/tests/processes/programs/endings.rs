@@ -82,7 +82,7 @@ async fn a_program_exits_with_its_terminal_unless_it_runs_under_nohup() {
 
     let host = Host::new("");
     for (name, prefix, stays) in [("ends", "", false), ("stays", "nohup ", true)] {
-        let line = format!("echo $$ >{name}.id; exec {prefix}{BINARY} --name {name}");
+        let line = format!("echo $$ >{name}.id; exec {prefix}'{BINARY}' --name {name}");
         let variables = [("PATH", "/usr/bin:/bin"), ("SHELL", "/bin/sh"), (ROLE, WORKER)];
         let args = ["--quiet", "--command", &line, "/dev/null"];
         let mut terminal = host.program("script", &args, &variables).stdout(Stdio::null()).spawn().unwrap();
