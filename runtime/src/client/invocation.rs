@@ -54,7 +54,8 @@ impl Recorded {
 }
 
 impl<C: Contract> Invocation<C> {
-    #[inline]
+    // With a plain `inline`, each one-way send pays for a call and a copy.
+    #[inline(always)]
     pub(crate) fn new(client: Client<C>, method: usize) -> Self {
         let options = CallOptions::of(&client.route().selection);
         Self {
