@@ -98,7 +98,7 @@ pub struct OpenRequest {
     phase: Phase,
     /// The bytes of the response that have not postponed its waiting yet.
     unjudged_bytes: u64,
-    /// When a response without a length counts as endless, whatever its data.
+    /// From this time on, a response without a length counts as waiting at any data rate.
     endless_at: Option<Instant>,
 }
 
