@@ -4,6 +4,9 @@
 
 `.ci/run` uses this to save its builds, and to restore them in a fresh clone. The crates of this repository are never copied:
 cargo compares their modification times only, and would mistake the build of another commit for a current one.
+
+TO ends up with the builds of FROM alone. Two directories may have different builds of one name, and a crate only links against
+the build that it was compiled with.
 """
 
 import shutil
@@ -35,10 +38,11 @@ class Profile:
         for file in path.glob("deps/*.*"):
             self.deps[file.name.partition(".")[0].rpartition("-")[2]].append(file)
 
-    def builds(self) -> dict[str, bool]:
-        """Maps each build to whether it has expired."""
-        oldest = time.time() - SECONDS_MAX
-        return {build.name: build.stat().st_mtime < oldest for build in self.path.glob(".fingerprint/*")}
+    def builds(self) -> set[str]:
+        return {build.name for build in self.path.glob(".fingerprint/*")}
+
+    def has_expired(self, build: str) -> bool:
+        return (self.path / ".fingerprint" / build).stat().st_mtime < time.time() - SECONDS_MAX
 
     def version(self, build: str) -> dict[str, int]:
         return {file.name: file.stat().st_mtime_ns for file in self.path.glob(f".fingerprint/{build}/*")}
@@ -66,13 +70,11 @@ def main() -> None:
     if len(sys.argv) != 3:
         sys.exit(__doc__)
     source, destination, crates = Profile(Path(sys.argv[1])), Profile(Path(sys.argv[2])), third_party_crates()
-    for build, expired in destination.builds().items():
-        if expired:
-            destination.remove(build)
-    current = (build for build, expired in source.builds().items() if not expired and build.rpartition("-")[0] in crates)
-    changed = [build for build in current if source.version(build) != destination.version(build)]
-    for build in changed:
+    current = {build for build in source.builds() if build.rpartition("-")[0] in crates and not source.has_expired(build)}
+    changed = {build for build in current if source.version(build) != destination.version(build)}
+    for build in (destination.builds() - current) | changed:
         destination.remove(build)
+    for build in changed:
         source.copy(build, destination.path)
     print(f"{len(changed)} builds copied from {source.path} to {destination.path}")
 

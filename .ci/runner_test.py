@@ -205,5 +205,17 @@ class RunnerTest(unittest.TestCase):
         self.assertEqual(self.passed(), ["a"])
 
 
+class CacheTest(unittest.TestCase):
+    def test_the_builds_of_two_directories_are_never_mixed(self) -> None:
+        root = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        for directory, builds in (("first", ["tokio-macros-1", "tokio-2"]), ("second", ["tokio-macros-1", "tokio-3", "qmesh-4"])):
+            for build in builds:
+                (root / directory / ".fingerprint" / build).mkdir(parents=True)
+                (root / directory / ".fingerprint" / build / directory).touch()
+            subprocess.run(["python3", CI / "cache.py", root / directory, root / "cache"], check=True, capture_output=True)
+        cached = sorted(f"{file.parent.name} {file.name}" for file in root.glob("cache/.fingerprint/*/*"))
+        self.assertEqual(cached, ["tokio-3 second", "tokio-macros-1 second"])
+
+
 if __name__ == "__main__":
     unittest.main()
