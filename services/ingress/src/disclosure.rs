@@ -197,6 +197,7 @@ fn summary(failure: &Failure) -> Option<&'static str> {
 fn message_summary(cause: Option<Cause>, code: Option<Code>, text: &str) -> Option<&'static str> {
     let general = match code {
         Some(Code::Unavailable) => "the service is unavailable",
+        Some(Code::ResourceExhausted) => phrases::SERVICE_FULL,
         _ => "the service could not complete the call",
     };
     match cause {

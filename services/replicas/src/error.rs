@@ -24,10 +24,10 @@ pub enum Error {
     #[error("{0}")]
     Limit(String),
     /// The owner is unreachable or overloaded. A retry is safe.
-    #[error("{0}")]
+    #[error("{}", Cause::Internal.mark(.0))]
     Unavailable(String),
     /// The operation may have taken effect.
-    #[error("{0}")]
+    #[error("{}", Cause::Internal.mark(.0))]
     Unknown(String),
 }
 
@@ -72,7 +72,12 @@ impl ErrorCode for Error {
     }
 
     fn marked_cause(&self) -> Option<Cause> {
-        matches!(self, Self::Conflict { .. } | Self::Limit(_)).then_some(Cause::Public)
+        match self {
+            Self::Conflict { .. } | Self::Limit(_) => Some(Cause::Public),
+            Self::Unavailable(_) | Self::Unknown(_) => Some(Cause::Internal),
+            // Only those of older nodes may quote a cause.
+            Self::Denied(_) | Self::Invalid(_) => None,
+        }
     }
 }
 
@@ -81,6 +86,10 @@ impl From<Failure> for Error {
         let text = failure.to_string();
         match failure.reason() {
             _ if failure.outcome() == Outcome::Unknown => Self::Unknown(text),
+            Reason::Refused if failure.marked_cause().is_some_and(Cause::is_internal) => {
+                tracing::warn!(target: "qmesh::replicas", cause = text, "an owner has refused a call");
+                Self::Denied("the owner has refused the call; its caller's log has the cause".to_owned())
+            }
             Reason::Refused => Self::Denied(text),
             Reason::BadArguments => Self::Invalid(text),
             Reason::TooLarge => Self::Limit(text),
@@ -101,6 +110,26 @@ impl From<CallError<Self>> for Error {
 /// Ends a stream.
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        qmesh::Status::new(error.code(), error.to_string()).into()
+        Self::from(qmesh::Status::new(error.code(), error.to_string())).with_cause(error.marked_cause())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cause_of_a_failure_is_marked_or_left_out() {
+        for outcome in [Outcome::NotSent, Outcome::NotExecuted, Outcome::Unknown] {
+            for reason in [Reason::Refused, Reason::Unavailable, Reason::Panicked] {
+                let error =
+                    Error::from(Failure::new(outcome, reason, "secret").with_cause(Some(Cause::Internal)));
+                let marks = [Cause::of(&error, None), Failure::from(error.clone()).marked_cause()];
+                assert!(
+                    marks == [Some(Cause::Internal); 2] || !error.to_string().contains("secret"),
+                    "{error:?}"
+                );
+            }
+        }
     }
 }

@@ -129,7 +129,8 @@ impl Submission<'_> {
     ) -> Result<Admission, MailboxError> {
         let Self { mailbox, messages, rights, .. } = *self;
         rights.check_send(mailbox, state.settings(mailbox))?;
-        state.check_attached()?;
+        let disclose = |node_limit| rights.disclose_node_limit(node_limit);
+        state.check_attached().map_err(disclose)?;
         if is_on_second_node {
             // Record that this instance holds rows of a mailbox that another instance owns.
             state.mark_stray(mailbox);
@@ -166,7 +167,7 @@ impl Submission<'_> {
             entries.into_iter().zip(changes).map(|(entry, change)| NewMessage { entry, change });
         let in_window =
             self.first_attempt.map_or(Ok(()), |first| first.check_window(now.unix_ms, &state.limits));
-        let results = state.accept(mailbox, new_messages.collect(), in_window, now);
+        let results = state.accept(mailbox, new_messages.collect(), in_window, &disclose, now);
         let is_synced =
             messages.iter().zip(&results).any(|(message, result)| !message.is_buffered && result.is_ok());
         Ok(Admission { results, commit: state.confirm(mailbox, is_synced), is_on_second_node })

@@ -1,6 +1,9 @@
 //! Access control for mailboxes.
 
-use qmesh::{Context, Decision, NodeRecord, Role};
+use std::sync::Arc;
+
+use qmesh::{Cause, Code, Context, Decision, NodeRecord, Role};
+use qmesh_ingress::Disclosure;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -69,6 +72,8 @@ pub(super) struct Rights {
     is_owner: bool,
     /// Whether a listener's rule lets the caller receive, regardless of the mailbox's settings.
     may_receive: bool,
+    /// Set for a client that a listener acts for, which may not learn the limits of the node.
+    disclosure: Option<Arc<Disclosure>>,
 }
 
 impl Settings {
@@ -226,6 +231,8 @@ impl Rights {
         owners: &[Owners],
         instances: &Instances,
     ) -> Result<Self, MailboxError> {
+        let is_external = acting.as_ref().is_some_and(|acting| acting.caller.starts_with("client/"));
+        let disclosure = is_external.then(|| Disclosure::of(&cx.node_ref()));
         let (caller, may_receive) = match (acting, cx.on_behalf_of()) {
             (None, None) => (cx.caller().to_string(), false),
             (Some(Acting { caller, may_receive }), None) if instances.is_caller_an_instance(cx) => {
@@ -234,7 +241,7 @@ impl Rights {
             (None, Some(client)) if instances.is_caller_an_instance(cx) => (client.to_string(), false),
             _ => return Err(unverified_caller_error(&cx.caller().to_string(), cx.node())),
         };
-        Ok(Self { may_receive, ..Self::by_name(caller, name, owners) })
+        Ok(Self { may_receive, disclosure, ..Self::by_name(caller, name, owners) })
     }
 
     fn by_name(caller: String, name: Name<'_>, owners: &[Owners]) -> Self {
@@ -243,16 +250,28 @@ impl Rights {
         };
         let is_owner = caller.split_once('/').is_some_and(|(_, caller_name)| caller_name == name.owner())
             || owners.iter().any(grants_ownership);
-        Self { caller, is_owner, may_receive: false }
+        Self { caller, is_owner, may_receive: false, disclosure: None }
     }
 
     /// The rights of a node that publishes to a topic to which the mailbox has subscribed.
     pub(super) fn of_publisher(node: &str) -> Self {
-        Self { caller: format!("node/{node}"), is_owner: true, may_receive: false }
+        Self { caller: format!("node/{node}"), is_owner: true, may_receive: false, disclosure: None }
     }
 
     pub(super) const fn is_owner(&self) -> bool {
         self.is_owner
+    }
+
+    /// Returns the error about a limit of the node as the caller may read it. The released format of that error has
+    /// no place for a [`Cause`], so a listener could not tell it from a limit of the caller's mailbox.
+    pub(super) fn disclose_node_limit(&self, error: MailboxError) -> MailboxError {
+        match (&self.disclosure, error) {
+            (Some(disclosure), MailboxError::Full(why)) => {
+                let code = Some(Code::ResourceExhausted);
+                MailboxError::Full(disclosure.marked_message(Some(Cause::Internal), code, &why))
+            }
+            (_, error) => error,
+        }
     }
 
     pub(super) fn check_send(&self, mailbox: &str, settings: &Settings) -> Result<(), MailboxError> {

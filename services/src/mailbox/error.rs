@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[non_exhaustive]
 pub enum MailboxError {
     /// A limit was reached, or the disk is nearly full.
-    #[error("not executed: full: {0}")]
+    #[error("not executed: full: {}", Cause::Internal.mark(.0))]
     Full(String),
     /// The caller lacks permission.
     #[error("not executed: refused: {0}")]
@@ -64,8 +64,15 @@ impl MailboxError {
         match self {
             Self::Refused(_) | Self::Invalid(_) | Self::LeaseLost | Self::Moving => Some(Cause::Public),
             Self::Store(_) => Some(Cause::Store),
-            Self::Full(_) | Self::Away(_) | Self::Elsewhere(_) | Self::Failed(_) => None,
+            Self::Full(_) => Some(Cause::Internal),
+            Self::Away(_) | Self::Elsewhere(_) | Self::Failed(_) => None,
         }
+    }
+
+    /// The same for the error of a send on behalf of an external client. The instance has withheld the limits of its
+    /// node, unless it has an earlier version.
+    pub(crate) const fn marked_cause_of_send(&self) -> Option<Cause> {
+        if matches!(self, Self::Full(_)) { None } else { self.marked_cause() }
     }
 
     /// Whether the mailbox or its instance is moving or restarting, so that a prompt retry may succeed.

@@ -235,12 +235,14 @@ impl InstanceState {
         result
     }
 
-    /// Stores messages, skipping duplicates. Returns whether each message was a duplicate.
+    /// Stores messages, skipping duplicates. Returns whether each message was a duplicate. The errors about
+    /// the limits of the node pass through `disclose`.
     pub(super) fn accept(
         &mut self,
         mailbox: &str,
         messages: Vec<NewMessage>,
         in_window: Result<(), MailboxError>,
+        disclose: &dyn Fn(MailboxError) -> MailboxError,
         now: ClockReading,
     ) -> Vec<Result<bool, MailboxError>> {
         let (count, bytes) = (messages.len(), messages.iter().map(|message| message.entry.bytes).sum());
@@ -250,9 +252,9 @@ impl InstanceState {
         let seqs = (first..).map(|at| Seq { at, origin: u32::from_be_bytes(origin) });
         let mut capacity = self.check_mailbox(mailbox).and_then(|()| self.check_capacity(bytes));
         // As in a full mailbox, a late retry with a known id still gets its receipt.
-        capacity = capacity.and(in_window);
+        capacity = capacity.map_err(disclose).and(in_window);
         let mut rows_left = self.limits.rows.saturating_sub(self.weight);
-        let row_limit_error = (rows_left < count).then(|| self.row_limit_error());
+        let row_limit_error = (rows_left < count).then(|| disclose(self.row_limit_error()));
         let results = match &capacity {
             Err(full) if !self.mailboxes.contains_key(mailbox) => vec![Err(full.clone()); count],
             _ => self.step(mailbox, now, |queues, ctx| {

@@ -146,6 +146,18 @@ pub(super) enum ErrorKind {
 
 // === impl MessagesError ===
 
+impl MessagesError {
+    /// The error of a send, which for an external client names only the limits of its own mailbox.
+    pub(super) fn of_send(error: MailboxError, is_external: bool) -> Self {
+        match error {
+            MailboxError::Full(_) if is_external => {
+                Self { cause: error.marked_cause_of_send(), ..error.into() }
+            }
+            other => other.into(),
+        }
+    }
+}
+
 impl From<MailboxError> for MessagesError {
     fn from(error: MailboxError) -> Self {
         let kind = match &error {

@@ -1,7 +1,7 @@
 //! `mailbox.Messages`, as a gateway calls it for external clients.
 
 use qmesh::{CallError, Caller, Decision, Json, NodeRef, ServiceError, prelude::*};
-use qmesh_services::mailbox::{Message, Settings};
+use qmesh_services::mailbox::{Limits, Message, Settings};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -51,6 +51,27 @@ async fn every_instance_accepts_calls_for_every_mailbox_while_instances_join_and
             assert_eq!(message["sender"], "client/shop");
             call(&gateway, "worker", "ack", json!({ "lease": message["lease"] })).await.unwrap();
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_instance_tells_a_client_the_limits_of_its_mailbox_but_not_those_of_its_node() {
+    let cases: [(fn(&mut Limits), &str); 4] = [
+        (|limits| limits.mailboxes = 0, "the service is full (error id "),
+        (|limits| limits.rows = 1, "the service is full (error id "),
+        (|limits| limits.disk_reserve = u64::MAX, "the service is full (error id "),
+        (|limits| limits.messages = 1, "the mailbox worker has 1 messages"),
+    ];
+    for (set, expected) in cases {
+        let scene = Scene::new();
+        let post = scene.instance("post", set).await;
+        let _first_may_fit = call(&post, "shop", "send", job("worker")).await;
+        let error = call(&post, "shop", "send", job("worker")).await.unwrap_err();
+        let message = error["message"].as_str().unwrap();
+        assert!(
+            error["kind"] == "full" && message.contains(expected) && !message.contains("post"),
+            "{error}"
+        );
     }
 }
 

@@ -1,7 +1,7 @@
 //! Recognizes causes in errors that have no mark, by the wording of released versions.
 //!
-//! Older nodes send no mark. Released programs also rely on these phrases where they turn a failure into a string, as
-//! do the released formats of `MailboxError::Full` and of a replica's error. Never add a phrase: mark the error instead.
+//! Older nodes send no mark. Released programs also rely on these phrases where they turn a failure into a string.
+//! Never add a phrase: mark the error instead.
 
 use qmesh::Code;
 
@@ -24,6 +24,11 @@ const QUOTATIONS: [&str; 10] = [
 ];
 /// The summary of a store's error, which older mailboxes start with the same words.
 pub(super) const STORE_FAILED: &str = "the store failed";
+/// The summary of a limit that is not the client's.
+pub(super) const SERVICE_FULL: &str = "the service is full";
+/// How older mailboxes word the limits of their node, in part.
+const NODE_LIMITS: [&str; 5] =
+    ["the disk of ", "the store of ", " mailboxes", " messages and recent ids", "the mailbox file was "];
 /// Precedes the error of a layer, which has the same reason as a denial.
 const LAYER_FAILED: &str = "a layer failed: ";
 /// A message that states an outcome, but has no cause.
@@ -33,7 +38,7 @@ pub(super) const MAILBOX_MOVING: &str =
 /// The summary for a message that quotes a cause. `general` is the summary for its code.
 pub(super) fn summary(code: Option<Code>, text: &str, general: &'static str) -> Option<&'static str> {
     if quotes_node_limit(text) {
-        return Some("the service is full");
+        return Some(SERVICE_FULL);
     }
     quotes_cause(code, text).then(|| if text.contains(STORE_FAILED) { STORE_FAILED } else { general })
 }
@@ -60,9 +65,7 @@ fn quotes_cause(code: Option<Code>, text: &str) -> bool {
     }
 }
 
-/// Whether a mailbox's error is about the capacity of its node, and not about the client's mailbox or upload.
 fn quotes_node_limit(text: &str) -> bool {
-    text.split_once("not executed: full: ").is_some_and(|(_, why)| {
-        !(why.starts_with("the payload ") || (why.starts_with("the mailbox ") && why.contains(" has ")))
-    })
+    let limit = text.split_once("not executed: full: ");
+    limit.is_some_and(|(_, why)| NODE_LIMITS.iter().any(|phrase| why.contains(phrase)))
 }

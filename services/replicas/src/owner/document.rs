@@ -102,7 +102,10 @@ impl Load for DocumentState {
     async fn load(&mut self, cx: &Context, settings: Settings) -> Result<(), Error> {
         let owner = Owner::new(cx, settings, Kind::Document, cx.key(), self.revision)?;
         owner.tracked.resize(0, self.bytes);
-        let unreadable = |why: &str| Error::Invalid(format!("the stored document is unreadable: {why}"));
+        let unreadable = |why: &str| {
+            tracing::warn!(target: "qmesh::replicas", name = cx.key(), why, "a stored document is unreadable");
+            Error::Invalid("the stored document is unreadable; its owner's log has the cause".to_owned())
+        };
         let rows = cx.rows().await?;
         let row = |id: String| rows.get(&id).cloned().ok_or_else(|| unreadable(&format!("{id} is missing")));
         let snapshot = (0..self.pieces).map(|it| row(piece_id(it))).collect::<Result<Vec<_>, _>>()?.concat();
