@@ -23,8 +23,8 @@ use parking_lot::Mutex;
 use qmesh_transport::Backoff;
 use tokio::time::sleep;
 
-use self::owner::Owner;
 pub use self::record::{StoreId, StoreRecord};
+use self::{owner::Owner, registry::Registered};
 use super::store::{StoreError, Table};
 use crate::{
     client::node_of,
@@ -200,29 +200,24 @@ impl StoreGuard {
     /// With the setting `store_registry`, refuses a store unless it is the service's first, or replaces that one at
     /// the operator's request. Only a new file depends on an answer from the registry.
     pub(super) async fn register(&self, current: &StoreRecord, table: &dyn Table) -> Result<(), StoreError> {
-        let Self { node, service, .. } = self;
-        let Some(registry) = node.state_store().registry.as_deref() else { return Ok(()) };
+        let Some(registry) = self.node.state_store().registry.as_deref() else { return Ok(()) };
         let id = current.id;
         let is_known = self.record.lock().as_ref().is_some_and(|earlier| earlier.id == id);
-        let replaces = self.is_accepted(id);
-        self.owes_replacement.store(replaces, Relaxed);
-        if is_known && node.snapshot().endpoints(registry).is_empty() {
+        let is_accepted = self.is_accepted(id);
+        self.owes_replacement.store(is_accepted, Relaxed);
+        if is_known && self.node.snapshot().endpoints(registry).is_empty() {
             return Ok(());
         }
-        match registry::register(node, registry, service, id, replaces).await {
-            Ok((registered, _)) if registered == id => {
-                self.note_registration(id);
-                Ok(())
-            }
-            Ok((registered, other)) => {
+        match self.try_to_register(registry, id).await {
+            Ok(Registered { id: registered, .. }) if registered == id => Ok(()),
+            // The start is repeated, since the first host may yet agree.
+            Ok(Registered { objection: Some(objection), .. }) => Err(StoreError::new(objection)),
+            Ok(Registered { id: registered, node: other, .. }) => {
                 self.yield_to(registered, table).await?;
                 let why = format!("{other} has served it from another store, {registered}");
                 self.refuse_unless(false, id, &why, OTHER_STORE_ADVICE)
             }
-            Err(why) if is_known || replaces || !self.is_registered_file(current) => {
-                tracing::warn!(target: "qmesh::store", service = &**service, why, "the store was not registered");
-                Ok(())
-            }
+            Err(_logged) if is_known || is_accepted || !self.is_registered_file(current) => Ok(()),
             Err(why) => Err(StoreError::new(format!(
                 "a new file must be registered; run `qmesh up` on the first host, with rules that allow \
                  `{registry}/register`, or give a service without state `--accept-store {id}` ({why})"
@@ -230,38 +225,42 @@ impl StoreGuard {
         }
     }
 
-    /// Repeats the registration of an accepted store until the registry answers. Otherwise the next start, without
+    /// Repeats the registration of an accepted store until the registry has it. Otherwise the next start, without
     /// the flag, would refuse the store that has the data.
     pub(super) async fn finish_replacement(&self, id: StoreId) -> Infallible {
-        let Self { node, service, .. } = self;
         let mut backoff = REGISTRY_BACKOFF;
         while self.owes_replacement.load(Relaxed)
-            && let Some(registry) = node.state_store().registry.as_deref()
+            && let Some(registry) = self.node.state_store().registry.as_deref()
         {
-            sleep(backoff.next_delay(node.random().next())).await;
-            if node.snapshot().endpoints(registry).is_empty() {
-                continue;
-            }
-            match registry::register(node, registry, service, id, true).await {
-                Ok(_) => self.note_registration(id),
-                Err(why) => {
-                    tracing::warn!(target: "qmesh::store", service = &**service, why, "the store was not registered");
-                }
+            sleep(backoff.next_delay(self.node.random().next())).await;
+            if !self.node.snapshot().endpoints(registry).is_empty() {
+                let _logged = self.try_to_register(registry, id).await;
             }
         }
         pending().await
     }
 
-    fn note_registration(&self, id: StoreId) {
-        if self.owes_replacement.swap(false, Relaxed) {
-            tracing::info!(target: "qmesh::store", service = &*self.service, %id, "the accepted store is registered");
+    /// Calls the registry once, and logs a failure or an objection.
+    async fn try_to_register(&self, registry: &str, id: StoreId) -> Result<Registered, String> {
+        let (service, replaces) = (&*self.service, self.owes_replacement.load(Relaxed));
+        let answer = registry::register(&self.node, registry, service, id, replaces).await;
+        match &answer {
+            Err(why) | Ok(Registered { objection: Some(why), .. }) => {
+                tracing::warn!(target: "qmesh::store", service, why, "the store was not registered");
+            }
+            Ok(registered) if replaces && registered.id == id => {
+                self.owes_replacement.store(false, Relaxed);
+                tracing::info!(target: "qmesh::store", service, %id, "the accepted store is registered");
+            }
+            Ok(_) => {}
         }
+        answer
     }
 
-    /// Records the store that has won a conflict, so that [`admit`](Self::admit) refuses `table` from now on.
-    /// Otherwise this node could restart while the winner is down, and its file would take over.
-    pub(super) async fn yield_to(&self, winner: StoreId, table: &dyn Table) -> Result<(), StoreError> {
-        let record = StoreRecord::in_folder(winner, &table.location(), self.node.folder());
+    /// Records the registered store, so that [`admit`](Self::admit) refuses `table` from now on. Otherwise this
+    /// node could restart while the registry is down, and its file would take over.
+    async fn yield_to(&self, registered: StoreId, table: &dyn Table) -> Result<(), StoreError> {
+        let record = StoreRecord::in_folder(registered, &table.location(), self.node.folder());
         if self.is_registered_file(&record) { self.remember(record).await } else { Ok(()) }
     }
 

@@ -45,7 +45,6 @@ struct Durable<S> {
 /// Another instance with a different store, to which this one must yield.
 struct Conflict {
     node: String,
-    store: StoreId,
 }
 
 /// Closes the table when the service stops or restarts.
@@ -293,11 +292,13 @@ async fn run(
     }
     let id = id.get_or_init(|| format!("{:016x}", table.id()));
     KeyHost::wait_for_discovery(Arc::clone(node)).await;
+    if let Some(record) = &record {
+        guard.register(record, &*table).await.map_err(unusable)?;
+    }
     if let Some(conflict) = find_conflict(service, |other| other != id) {
-        return Err(conflict.give_way(service, guard, &*table).await);
+        return Err(conflict.give_way(service));
     }
     if let Some(record) = record {
-        guard.register(&record, &*table).await.map_err(unusable)?;
         guard.remember(record).await.map_err(unusable)?;
     }
     if !service.indexes.is_empty() {
@@ -326,7 +327,7 @@ async fn run(
         never = scrub::run(service, &*table) => match never {},
         never = index::backfill(service, &*table) => match never {},
         never = guard.finish_replacement(StoreId(table.id())) => match never {},
-        conflict = conflict => Err(conflict.give_way(service, guard, &*table).await),
+        conflict = conflict => Err(conflict.give_way(service)),
         refusal = guard.watch_owner(StoreId(table.id()), &table) => Err(unusable(refusal)),
     }
 }
@@ -340,9 +341,7 @@ fn find_conflict(service: &Service, wins: impl Fn(&str) -> bool) -> Option<Confl
             && let Some(announced) = other.service(&companion)
             && wins(&announced.version)
         {
-            // A malformed id still differs from this instance's.
-            let store = StoreId(u64::from_str_radix(&announced.version, 16).unwrap_or_default());
-            return Some(Conflict { node: String::from(&*other.name), store });
+            return Some(Conflict { node: String::from(&*other.name) });
         }
     }
     None
@@ -350,17 +349,14 @@ fn find_conflict(service: &Service, wins: impl Fn(&str) -> bool) -> Option<Confl
 
 impl Conflict {
     /// Keeps this instance from serving, and returns the reason.
-    async fn give_way(self, service: &Service, guard: &StoreGuard, table: &dyn Table) -> String {
+    fn give_way(self, service: &Service) -> String {
         let why = format!(
             "{} serves {} from another store; an embedded store has one instance, so stop one of the two, or \
              give both the same PostgreSQL database with --state-store",
             self.node, service.name
         );
         service.status.update(|report| report.conflict = Some(why.clone()));
-        match guard.yield_to(self.store, table).await {
-            Ok(()) => why,
-            Err(error) => format!("{why} (this was not recorded for the next start: {error})"),
-        }
+        why
     }
 }
 

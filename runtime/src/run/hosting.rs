@@ -269,8 +269,8 @@ impl Plan<'_> {
         if hosting.require_policy {
             node = node.require_policy();
         }
-        for id in hosting.accept_store.iter().flatten() {
-            node = node.accept_store(*id);
+        for id in hosting.accepted_stores() {
+            node = node.accept_store(id);
         }
         match self.rules {
             Some(rules) => node.authorize_by_settings(rules.clone()),
@@ -370,6 +370,11 @@ impl Hosting {
     pub fn reaches_other_hosts(&self) -> bool {
         let mut addresses = self.listen.iter().chain(&self.advertise).chain(&self.seed).flatten();
         !self.dns.is_empty() || addresses.any(|address| !address.is_loopback())
+    }
+
+    /// The ids of `--accept-store`.
+    pub fn accepted_stores(&self) -> impl Iterator<Item = u64> {
+        self.accept_store.iter().flatten().copied()
     }
 
     fn has_remote_seed(&self) -> bool {

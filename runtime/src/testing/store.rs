@@ -25,6 +25,7 @@ use crate::{
 /// The time that a request and its response each take by default.
 const STORE_LATENCY: Duration = Duration::from_millis(1);
 
+/// Small ids keep these stores out of the registry of `qmesh up`.
 static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 
 /// A store in memory for [durable](crate::Server::durable) services. Clones share their data, like the

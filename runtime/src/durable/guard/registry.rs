@@ -15,14 +15,23 @@ use crate::{
 /// How long one start of a service waits for the registry.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Registers a store, unless the service has another one. Returns the registered store, and the node that had it.
+/// The store that the registry has for a service.
+pub(super) struct Registered {
+    pub(super) id: StoreId,
+    /// The node that had it.
+    pub(super) node: String,
+    /// Why the caller's store has not replaced it, if that was requested.
+    pub(super) objection: Option<String>,
+}
+
+/// Registers a store, unless the service has another one that it may not replace.
 pub(super) async fn register(
     node: &Arc<NodeInner>,
     registry: &str,
     service: &str,
     id: StoreId,
     replaces: bool,
-) -> Result<(StoreId, String), String> {
+) -> Result<Registered, String> {
     let arguments = json!({ "service": service, "id": id.to_string(), "replaces": replaces });
     let arguments = Json::of(&arguments).map_err(|why| why.to_string())?;
     let call =
@@ -32,8 +41,9 @@ pub(super) async fn register(
     parse(&reply).ok_or_else(|| "its response is malformed".to_owned())
 }
 
-fn parse(reply: &Json) -> Option<(StoreId, String)> {
+fn parse(reply: &Json) -> Option<Registered> {
     let entry = reply.read::<Value>().ok()?;
     let id = u64::from_str_radix(entry["id"].as_str()?, 16).ok()?;
-    Some((StoreId(id), entry["node"].as_str()?.to_owned()))
+    let objection = entry["objection"].as_str().map(str::to_owned);
+    Some(Registered { id: StoreId(id), node: entry["node"].as_str()?.to_owned(), objection })
 }

@@ -45,6 +45,11 @@ async fn up(host: &Host, flags: &[&str]) -> Subprocess {
     up
 }
 
+async fn stop(process: Subprocess) {
+    process.signal("TERM");
+    process.exited().await;
+}
+
 /// The next lines of output as `COPY: TEXT`, sorted by their copies.
 async fn lines(up: &mut Subprocess, count: usize) -> Vec<String> {
     let mut lines = Vec::<Value>::new();
@@ -257,14 +262,37 @@ async fn a_second_hosts_state_file_does_not_take_over_after_a_restart() {
     let invitation = cellar.json(&["ca", "invite", "attic", "--programs", "maps"]).await;
     attic.json(&["join", invitation["token"].as_str().unwrap()]).await;
     let mut second = up(&attic, &[]).await;
-    second.wait_for_stdout("maps serves replica.MapOwner from another store").await;
-    for process in [second, first] {
-        process.signal("TERM");
-        process.exited().await;
+    let mut refusal = String::new();
+    while !refusal.contains("replica.MapOwner") {
+        refusal = second.wait_for_stdout("maps has served it from another store").await;
     }
+    stop(second).await;
+    stop(first).await;
     let mut alone = up(&attic, &[]).await;
     let refusal = alone.wait_for_stdout("MapOwner.db), or another node has").await;
     assert!(refusal.contains("--state-store") && refusal.contains("--accept-store"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_registered_file_serves_again_after_it_has_yielded_to_an_unregistered_one() {
+    let host = host_with(&format!("maps: '{}' map serve", env!("CARGO_BIN_EXE_qmesh")));
+    let is_served = |all: &Value| all.to_string().contains("replica.MapOwner");
+    let first = up(&host, &[]).await;
+    host.eventually(&["services"], is_served).await;
+    stop(first).await;
+
+    let by_hand = host.start(&["map", "serve", "--name=by-hand"]).await;
+    host.eventually(&["services"], is_served).await;
+    let mut beside = up(&host, &[]).await;
+    beside.wait_for_stdout("by-hand serves replica.MapOwner from another store").await;
+    stop(beside).await;
+    drop(by_hand);
+
+    let _alone = up(&host, &[]).await;
+    let is_on_maps = |nodes: &Value| {
+        nodes.as_array().unwrap().iter().any(|node| node["name"] == "maps" && is_served(node))
+    };
+    host.eventually(&["nodes"], is_on_maps).await;
 }
 
 #[tokio::test]
@@ -273,13 +301,9 @@ async fn slow_a_moved_program_serves_neither_an_empty_nor_an_outdated_file() {
     let procfile = format!("idle: sleep 300\nmaps: '{}' map serve", env!("CARGO_BIN_EXE_qmesh"));
     let cellar = host_with(&procfile);
     let attic = host_with(&procfile);
-    let stop = async |process: Subprocess| {
-        process.signal("TERM");
-        process.exited().await;
-    };
     let durable = ["replica.MapOwner", "replica.DocumentOwner"];
     let is_served = |all: &Value| durable.iter().all(|service| all.to_string().contains(service));
-    let _idle = up(&cellar, &["idle", "--name=idler"]).await;
+    let idle = up(&cellar, &["idle", "--name=idler"]).await;
     let first = up(&cellar, &["maps"]).await;
     cellar.eventually(&["services"], is_served).await;
     stop(first).await;
@@ -293,7 +317,11 @@ async fn slow_a_moved_program_serves_neither_an_empty_nor_an_outdated_file() {
         ids.push(refusal.split_once("--accept-store ").unwrap().1[..16].to_owned());
     }
     stop(empty).await;
-    let accepted = up(&attic, &["--accept-store", &ids.join(",")]).await;
+    let accept = format!("--accept-store={}", ids.join(","));
+    let mut accepted = up(&attic, &[&accept]).await;
+    accepted.wait_for_stdout("only the first host can give up").await;
+    stop(idle).await;
+    let _idle = up(&cellar, &["idle", "--name=idler", &accept]).await;
     cellar.eventually(&["services"], is_served).await;
     stop(accepted).await;
 
@@ -335,12 +363,11 @@ async fn slow_an_accepted_file_is_registered_when_the_first_host_returns() {
         id = advice.map(|(_, rest)| rest[..16].to_owned());
     }
     let id = id.unwrap();
-    waiting.signal("TERM");
-    waiting.exited().await;
+    stop(waiting).await;
 
     let _accepted = up(&attic, &["--accept-store", &id]).await;
     cellar.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
-    let _first = up(&cellar, &[]).await;
+    let _first = up(&cellar, &["--accept-store", &id]).await;
     let is_registered =
         || fs::read_to_string(cellar.path().join(".qmesh/stores.json")).unwrap().contains(&id);
     within(STEP_TIMEOUT, "the accepted file is registered", is_registered).await;

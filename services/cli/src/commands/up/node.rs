@@ -126,7 +126,7 @@ impl UpNode {
             telemetry: &process.telemetry,
             probes: &process.probes,
         };
-        let registry = is_first_host.then(|| Registry::in_directory(&data_dir.path));
+        let registry = is_first_host.then(|| Registry::new(&data_dir.path, args.hosting.accepted_stores()));
         let serve = |node| {
             let node = services.serve(node, node_name, copies);
             if let Some(registry) = &registry { registry.serve(node) } else { node }
