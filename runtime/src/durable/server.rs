@@ -13,7 +13,7 @@ use super::{
     guard::{StoreGuard, StoreId},
     idempotency, index, jobs, pause, postponed, scanner, scrub,
     service::Service,
-    store::{Place, Store, Table},
+    store::{Place, Store},
     stuck,
     waker::{self, Waker, WrapWake},
 };
