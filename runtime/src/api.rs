@@ -114,7 +114,10 @@ pub mod raw {
 
 /// Trace context from outside the mesh, and spans for messages.
 pub mod trace {
-    pub use crate::telemetry::{MessageOperation, MessageSpan, OperationType, TraceParent, Within, within};
+    pub use crate::{
+        call::handler_notes::AttributeValue,
+        telemetry::{MessageOperation, MessageSpan, OperationType, TraceParent, Within, within},
+    };
 }
 
 /// Custom metrics of a service. See [`NodeRef::observe`](crate::NodeRef::observe).

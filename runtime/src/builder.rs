@@ -420,7 +420,7 @@ impl NodeBuilder {
             service_weight: self.service_weight,
             random: Arc::clone(&self.random),
             clock: self.clock.clone(),
-            telemetry: std::mem::take(&mut self.telemetry).of_node(&self.name, recorder),
+            telemetry: std::mem::take(&mut self.telemetry).of_node(&self.name, &self.config, recorder),
             routes: Box::<Routes>::default(),
             control: &ControlServer,
             is_alone,
@@ -432,6 +432,7 @@ impl NodeBuilder {
         start_renewal(&inner, identity).await?;
         // Fetch the list of dead nodes from the first peers, in the background.
         crate::control::dead_nodes::fetch(&inner);
+        crate::control::kept_traces::announce(&inner);
         publish_addresses(&inner, initial_addresses).await?;
         Ok(node)
     }

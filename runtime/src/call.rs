@@ -2,6 +2,7 @@
 
 mod caller;
 mod cancel;
+pub(crate) mod handler_notes;
 pub(crate) mod idle;
 pub(crate) mod inherited;
 pub(crate) mod key;

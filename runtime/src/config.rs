@@ -71,17 +71,23 @@ pub struct Config {
     /// Whether the node relays sessions between members that have no direct path. Default `false`. The relay
     /// cannot read these sessions, but it receives and resends all their traffic.
     pub relay: bool,
-    /// Maximum rate, per second, at which the node retains traces that start here, for
-    /// [`ControlClient::traces`](crate::ControlClient::traces) and `qmesh trace`. Default 50. 0 disables
+    /// Maximum rate, per second, at which the node records whole traces that start here, for
+    /// [`ControlClient::traces`](crate::ControlClient::traces) and `qmesh trace`. Default 500. 0 disables
     /// retention entirely.
     ///
-    /// The node also retains its own spans of traces that other nodes retain or that OpenTelemetry samples,
-    /// and one span for each failed call. Spans are held in memory: up to 4096 for recent traces, and another
-    /// 4096 for traces that were slow, failed or started by a control client. Each span is limited to 2 KiB.
+    /// The node also records its own spans of traces that other nodes record or that OpenTelemetry samples,
+    /// and one span for any other failed or slow call. Spans are held in memory: 8 MiB for recent traces, and
+    /// another 8 MiB for traces that were slow, failed or started by a control client.
     pub kept_traces_per_second: u32,
-    /// The latency at which a call counts as slow. Traces with a slow call are retained like failed traces,
-    /// until 4096 newer spans of such traces have arrived. Default 100 ms.
+    /// The latency at which a call counts as slow. Traces with a slow call are retained like failed traces.
+    /// Default 100 ms.
     pub slow_call: Duration,
+    /// Whether spans have the keys of entities, and the texts of service errors and panics, which may quote data.
+    ///
+    /// Every member can read a node's traces. So by default (`None`), they are recorded and exported, but withheld
+    /// from other members if the service may refuse one of them. `Some(true)` shows them to all members, and
+    /// `Some(false)` does not record them.
+    pub trace_causes: Option<bool>,
     /// The arguments of [`set_limit`](Self::set_limit), in order.
     pub(crate) named_limits: Vec<(Limit, usize)>,
 }
@@ -272,8 +278,9 @@ impl Config {
             tap_payloads: false,
             invitations: true,
             relay: false,
-            kept_traces_per_second: 50,
+            kept_traces_per_second: 500,
             slow_call: Duration::from_millis(100),
+            trace_causes: None,
             named_limits: Vec::new(),
         }
     }

@@ -9,6 +9,7 @@ pub(crate) mod dead_nodes;
 pub(crate) mod describe;
 pub(crate) mod diagnosis;
 pub(crate) mod inspection;
+pub(crate) mod kept_traces;
 mod life;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod metrics;

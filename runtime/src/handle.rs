@@ -229,14 +229,18 @@ impl Node {
     /// [`kept_traces_per_second`](crate::Config::kept_traces_per_second).
     #[must_use]
     pub fn traces(&self, filter: &TraceFilter) -> Vec<TraceInfo> {
-        self.inner().telemetry().recorder().map(|recorder| recorder.traces(filter)).unwrap_or_default()
+        self.inner()
+            .telemetry()
+            .recorder()
+            .map(|recorder| recorder.traces(filter, &|_| true))
+            .unwrap_or_default()
     }
 
     /// Returns this node's retained spans of a trace. The id may be a prefix of the 32 hexadecimal digits,
     /// which selects all matching traces.
     #[must_use]
     pub fn trace(&self, id: &str) -> Vec<SpanInfo> {
-        self.inner().telemetry().recorder().map(|recorder| recorder.spans(id)).unwrap_or_default()
+        self.inner().telemetry().recorder().map(|recorder| recorder.spans(id, &|_| true)).unwrap_or_default()
     }
 
     /// Spawns a task on one of the node's [`shards`](crate::Config::shards), chosen round-robin, where it

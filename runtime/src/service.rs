@@ -27,6 +27,7 @@ mod server;
 mod state;
 mod store_health;
 mod store_status;
+mod traced;
 
 pub(crate) use access::withdrawal::Withdrawal;
 pub use context::Context;

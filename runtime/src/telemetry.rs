@@ -55,10 +55,10 @@ pub(crate) use names::{MethodName, Status};
 use open_telemetry::StringValue;
 pub(crate) use parent::adopt;
 pub use parent::{TraceParent, Within, within};
-pub(crate) use recorder::{Recorder, RetentionDecision, UnretainedFailure};
+pub(crate) use recorder::{KeptTrace, Recorder, RetentionDecision, UnretainedFailure};
 #[cfg(feature = "telemetry")]
 pub use scrape::{Metrics, Unreadable};
-pub(crate) use server::{HandlerObserver, HandlerTrace, QueuedCall, ServiceTelemetry};
+pub(crate) use server::{HandlerObserver, QueuedCall, ServiceTelemetry};
 pub(crate) use span::Span;
 #[cfg(not(feature = "opentelemetry"))]
 use stand_in::{exported, meter};
@@ -69,6 +69,7 @@ pub(crate) use watch::{CalledMethod, Watch, WatchedCall, tap_payload};
 
 use crate::{
     call::{Method, inherited},
+    config::Config,
     supervisor::TaskGroup,
 };
 
@@ -84,6 +85,8 @@ pub struct Telemetry {
     by_name_metrics: Option<Arc<ByNameMetrics>>,
     /// Measures the node's calls while a control client is watching them, as `qmesh top` and `qmesh tap` do.
     watch: Option<Arc<Watch>>,
+    /// Whether spans lack keys, attributes of handlers, and the texts of service errors and panics.
+    omits_causes: bool,
     /// The OTLP exporters of the process. The node that starts last reports their panics.
     pub(crate) exporters: Option<TaskGroup>,
 }
@@ -97,6 +100,7 @@ impl Telemetry {
             meter: None,
             by_name_metrics: None,
             watch: None,
+            omits_causes: false,
             exporters: None,
         }
     }
@@ -131,14 +135,15 @@ impl Telemetry {
 
     /// Binds the telemetry to a named node, and to the node's flight recorder if it has one. The recorder
     /// retains some traces in memory.
-    pub(crate) fn of_node(self, name: &str, recorder: Option<Recorder>) -> Self {
+    pub(crate) fn of_node(self, name: &str, config: &Config, recorder: Option<Recorder>) -> Self {
         let node = StringValue::from(Arc::<str>::from(name));
         let recorder = recorder.map(Arc::new);
         let tracer = Tracer::of_node(self.tracer.as_deref(), node.clone(), recorder).map(Arc::new);
         let meter = self.instruments.map(|instruments| Arc::new(Meter::new(instruments, node)));
         let by_name_metrics = meter.as_ref().map(ByNameMetrics::new);
         let watch = Some(Arc::new(Watch::new(name)));
-        Self { tracer, instruments: None, meter, by_name_metrics, watch, exporters: self.exporters }
+        let omits_causes = config.trace_causes == Some(false);
+        Self { tracer, instruments: None, meter, by_name_metrics, watch, omits_causes, ..self }
     }
 
     /// A copy with tracing disabled.
@@ -187,10 +192,16 @@ impl Telemetry {
         self.recorder().map_or(RetentionDecision::No, Recorder::retention)
     }
 
+    /// Whether keys and the texts of errors are recorded. See [`Config::trace_causes`].
+    pub(crate) const fn records_causes(&self) -> bool {
+        !self.omits_causes
+    }
+
     /// Reports the failure of a call whose trace was not retained.
-    pub(crate) fn failed(&self, call: UnretainedFailure<'_>) {
+    pub(crate) fn failed(&self, mut call: UnretainedFailure<'_>) {
         if let Some(recorder) = self.recorder() {
-            recorder.failed(call);
+            call.key = call.key.filter(|_| self.records_causes());
+            recorder.failed(&call);
         }
     }
 

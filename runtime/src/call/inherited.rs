@@ -11,12 +11,25 @@
 //! that the reply reports as unused. If no reply arrives, all granted retries count as used. The total number
 //! of retries in a call tree therefore never exceeds the budget of the root call.
 
-use std::{cell::Cell, fmt, task::Poll, time::Duration};
+use std::{
+    cell::Cell,
+    fmt,
+    hash::{BuildHasher as _, RandomState},
+    sync::{
+        LazyLock,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    task::Poll,
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
 use crate::{
-    call::{Failure, Method, Reason},
+    call::{
+        Failure, Method, Reason,
+        handler_notes::{self, HandlerNotes},
+    },
     config::{Config, HOPS, RETRIES, deadline_after},
 };
 
@@ -83,6 +96,14 @@ struct HandlerState {
     /// How the handler finished. Stays `Dropped` until a result is recorded.
     ended: HandlerEnd,
     uncaught: Uncaught,
+    /// Whether the handler has added [notes](handler_notes) in this poll.
+    has_new_notes: bool,
+    /// Whether the handler has waited, has notes or has not returned a value. Only then can its call be notable.
+    may_be_notable: bool,
+    /// Whether the call has spans on this node.
+    is_recorded: bool,
+    /// The seed of the handler's [`late_trace`], or 0 until it is needed.
+    late_seed: u32,
 }
 
 /// How far an [uncaught error](super::uncaught) has got in a handler.
@@ -164,7 +185,7 @@ pub(crate) trait Observer: fmt::Debug + Send + Sync {
     /// Called with the time at which the handler produced its reply.
     fn answered(&mut self, at: Instant);
     /// Called when the handler has finished.
-    fn ended(self: Box<Self>, how: HandlerEnd);
+    fn ended(self: Box<Self>, how: HandlerEnd, notes: Option<&HandlerNotes>);
     /// Whether the observer records nothing about this particular call, so that it also fits the next one.
     fn is_reusable(&self) -> bool {
         false
@@ -176,8 +197,18 @@ pub(crate) trait Observer: fmt::Debug + Send + Sync {
 pub(crate) struct Inherited {
     current: HandlerState,
     observer: Option<Box<dyn Observer>>,
+    notes: Option<Box<HandlerNotes>>,
     /// The span for the handlers that run in sequence with this value. They all have the same caller.
     pub(crate) log_span: super::SharedLogSpan,
+}
+
+/// The end of a handler whose call has no spans.
+pub(crate) struct UnrecordedEnd<'a> {
+    pub(crate) method: &'static Method,
+    pub(crate) how: HandlerEnd,
+    pub(crate) notes: Option<&'a HandlerNotes>,
+    /// The handler's [`late_trace`], if it has asked for one.
+    pub(crate) trace: Option<u128>,
 }
 
 /// The deadline and retry budget of one call.
@@ -211,7 +242,18 @@ impl HandlerState {
             is_observed: false,
             ended,
             uncaught: Uncaught::None,
+            has_new_notes: false,
+            may_be_notable: false,
+            is_recorded: false,
+            late_seed: 0,
         }
+    }
+
+    /// Keyed by the process, so that the seeds of different nodes do not collide.
+    fn late_trace(&self) -> Option<u128> {
+        static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        let half = |part: u8| u128::from(KEY.hash_one((self.late_seed, part)).max(1));
+        (self.late_seed != 0).then(|| half(0) << 64 | half(1))
     }
 }
 
@@ -220,6 +262,7 @@ impl Inherited {
         Self {
             current: HandlerState::new(deadline, allowance),
             observer: None,
+            notes: None,
             log_span: super::SharedLogSpan::new(),
         }
     }
@@ -236,8 +279,9 @@ impl Inherited {
         self.current = HandlerState { handler, ..HandlerState::new(deadline, allowance) };
     }
 
-    /// Sets the tracing decision and the observer, if any.
-    pub(crate) fn observe(&mut self, traced: Traced, observer: Option<Box<dyn Observer>>) {
+    /// Sets the tracing decision, the observer if there is one, and whether the call has spans on this node.
+    pub(crate) fn observe(&mut self, traced: Traced, observer: Option<Box<dyn Observer>>, is_recorded: bool) {
+        self.current.is_recorded = is_recorded;
         (self.current.traced, self.current.is_observed) = (traced, observer.is_some());
         self.observer = observer;
     }
@@ -250,26 +294,68 @@ impl Inherited {
     /// Notifies the observer, if any, that the handler has finished.
     #[inline]
     pub(crate) fn end(&mut self) {
-        if let Some(observer) = self.observer.take() {
-            observer.ended(self.current.ended);
+        if self.observer.is_some() || self.current.may_be_notable {
+            self.report_end();
         }
+    }
+
+    #[inline(never)]
+    fn report_end(&mut self) {
+        let notes = self.notes.take();
+        self.current.may_be_notable = false;
+        if let Some(observer) = self.observer.take() {
+            observer.ended(self.current.ended, notes.as_deref());
+        }
+    }
+
+    /// Whether the call of a finished handler may have failed or been slow.
+    #[inline]
+    pub(crate) const fn may_be_notable(&self) -> bool {
+        self.current.may_be_notable
+    }
+
+    /// How the handler has finished, unless its call has spans.
+    pub(crate) fn unrecorded_end(&self) -> Option<UnrecordedEnd<'_>> {
+        let handler = self.current.handler.filter(|_| !self.current.is_recorded)?;
+        // A value is only recorded for an observer.
+        let how = match self.current.ended {
+            HandlerEnd::Dropped | HandlerEnd::Done => HandlerEnd::Answered,
+            how => how,
+        };
+        let (notes, trace) = (self.notes.as_deref(), self.current.late_trace());
+        Some(UnrecordedEnd { method: handler.method, how, notes, trace })
     }
 
     /// Runs one poll of the handler. The handler has finished if the poll is ready or panics.
     #[inline]
     pub(crate) fn poll<E>(&mut self, poll: impl FnOnce() -> Poll<Result<(), E>>) -> Poll<Result<(), E>> {
         let polled = self.enter(poll);
-        if let Some(observer) = &mut self.observer {
-            if let Some(answered) = RESPONDED_AT.take() {
-                observer.answered(answered);
-            }
-            self.current.ended = match (&polled, self.current.ended) {
-                (Poll::Ready(Err(_)), _) => HandlerEnd::Failed(Reason::Panicked),
-                (Poll::Ready(Ok(())), HandlerEnd::Dropped) => HandlerEnd::Done,
-                (_, ended) => ended,
-            };
+        if self.observer.is_some() || self.current.may_be_notable || polled.is_pending() {
+            self.after_poll(match &polled {
+                Poll::Ready(result) => Poll::Ready(result.is_ok()),
+                Poll::Pending => Poll::Pending,
+            });
         }
         polled
+    }
+
+    /// `has_returned` is `false` after a panic, which always leaves notes.
+    #[inline(never)]
+    fn after_poll(&mut self, has_returned: Poll<bool>) {
+        self.current.may_be_notable |= has_returned.is_pending();
+        if std::mem::take(&mut self.current.has_new_notes) {
+            self.notes.get_or_insert_default().merge(handler_notes::take());
+        }
+        if let Some(observer) = &mut self.observer
+            && let Some(answered) = RESPONDED_AT.take()
+        {
+            observer.answered(answered);
+        }
+        self.current.ended = match (has_returned, self.current.ended) {
+            (Poll::Ready(false), _) => HandlerEnd::Failed(Reason::Panicked),
+            (Poll::Ready(true), HandlerEnd::Dropped) => HandlerEnd::Done,
+            (_, ended) => ended,
+        };
     }
 
     /// Runs one poll of the handler.
@@ -307,9 +393,12 @@ fn poll_observed<T>(observer: &dyn Observer, poll: impl FnOnce() -> T) -> T {
 /// so that a send is not charged for the retries of the previous one.
 #[inline]
 pub(crate) fn reset_budget(allowance: Allowance) {
-    if read(|current| current.spent != 0 || current.handler.is_some_and(|it| it.number != 0)) == Some(true) {
+    let is_used = |current: &HandlerState| {
+        (current.spent | current.late_seed) != 0 || current.handler.is_some_and(|it| it.number != 0)
+    };
+    if read(is_used) == Some(true) {
         with_current(|current| {
-            (current.retries, current.spent) = (allowance.retries, 0);
+            (current.retries, current.spent, current.late_seed) = (allowance.retries, 0, 0);
             current.handler = current.handler.map(|handler| Handler { number: 0, ..handler });
         });
     }
@@ -387,22 +476,50 @@ pub(crate) fn is_in_handler() -> bool {
 /// Records whether the current handler returned a value or the service's own error.
 #[inline]
 pub(crate) fn answered(is_value: bool) {
-    ended(if is_value { HandlerEnd::Answered } else { HandlerEnd::ServiceError });
+    if !is_value {
+        ended(HandlerEnd::ServiceError);
+    } else if read(|current| current.is_observed) == Some(true) {
+        ended(HandlerEnd::Answered);
+    }
 }
 
-/// Records that the current handler cannot send its reply.
+/// Records that the current handler cannot send its reply, and why.
 #[cold]
-pub(crate) fn failed(reason: Reason) {
+pub(crate) fn failed(reason: Reason, why: &str) {
+    handler_notes::add_cause(None, why.to_owned());
     ended(HandlerEnd::Failed(reason));
 }
 
-#[inline]
-/// Records the result of the current handler and the time of its reply, if telemetry observes the handler.
+/// Records the result of the current handler, and the time of its reply if telemetry observes the handler.
+#[inline(never)]
 fn ended(ended: HandlerEnd) {
-    if read(|current| current.is_observed) == Some(true) {
-        with_current(|current| current.ended = ended);
+    let Some(mut current) = CURRENT.get() else { return };
+    current.ended = ended;
+    current.may_be_notable |= ended != HandlerEnd::Answered;
+    CURRENT.set(Some(current));
+    if current.is_observed {
         RESPONDED_AT.set(Some(Instant::now()));
     }
+}
+
+/// Records that the current handler has new notes. Returns whether it had some, or `None` outside a handler.
+pub(super) fn mark_notes() -> Option<bool> {
+    let current = CURRENT.get()?;
+    CURRENT.set(Some(HandlerState { has_new_notes: true, may_be_notable: true, ..current }));
+    Some(current.has_new_notes)
+}
+
+/// The id that the current handler's trace gets if its call fails or is slow. `None` outside a handler, and in one
+/// that has a trace.
+pub(crate) fn late_trace() -> Option<u128> {
+    static NEXT_SEED: AtomicU32 = AtomicU32::new(1);
+
+    let mut current = CURRENT.get().filter(|_| traced() != Traced::Context)?;
+    while current.late_seed == 0 {
+        current.late_seed = NEXT_SEED.fetch_add(1, Relaxed);
+    }
+    CURRENT.set(Some(current));
+    current.late_trace()
 }
 
 impl Terms {

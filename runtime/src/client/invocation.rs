@@ -166,7 +166,9 @@ impl<C: Contract> Invocation<C> {
             }
             _ => {}
         }
-        if let Some(recorded) = recorded {
+        if let Some(mut recorded) = recorded {
+            let code = if let Ok(Err(error)) = &answer { C::error_code(error) } else { None };
+            recorded.describe(self.client.node().telemetry(), self.key(), code);
             recorded.end(&answer);
         }
         answer.map_err(|failure| {
@@ -184,9 +186,20 @@ impl<C: Contract> Invocation<C> {
         let shape = CallShape::of(method);
         let method = MethodName { service: self.client.service_name(), method: method.name };
         let peer = failure.endpoint();
-        let unretained =
-            UnretainedFailure { method, shape, is_served: false, since: self.started_at, peer, failure };
+        let unretained = UnretainedFailure {
+            method,
+            shape,
+            is_served: false,
+            since: self.started_at,
+            peer,
+            key: self.key(),
+            failure,
+        };
         self.client.node().telemetry().failed(unretained);
+    }
+
+    fn key(&self) -> Option<&str> {
+        self.options.labels.key().map(|key| &**key.text())
     }
 
     /// Passes the invocation to the client's layers. `forward` continues it below them.

@@ -40,7 +40,7 @@ pub(super) struct TraceList {
 /// Queries all nodes for their traces.
 pub(super) async fn list(node: &Arc<NodeInner>, list_filter: ListFilter) -> TraceList {
     let ListFilter { service, outcome, min_ms, is_notable } = list_filter;
-    let filter = TraceFilter { service, outcome, min_ms, max: TRACES_PER_NODE_MAX };
+    let filter = TraceFilter { service, outcome, min_ms, max: TRACES_PER_NODE_MAX, ..TraceFilter::default() };
     let filters = if is_notable { filter.failed_or_slow().into() } else { vec![filter] };
     let queries: Vec<_> = filters.into_iter().map(Query::Traces).collect();
     let answers = join_all(queries.iter().map(|query| questions::everywhere(node, query))).await;

@@ -19,6 +19,7 @@ use crate::{
         policy::{NodeStatus, PolicyStatus},
     },
     supervisor::ActorInfo,
+    telemetry::KeptTrace,
 };
 
 /// A control query.
@@ -92,6 +93,8 @@ pub(crate) enum Query {
     Trace {
         trace: String,
     },
+    /// Asks the node to retain its parts of these traces, as it does for failed ones.
+    KeepTraces(Vec<KeptTrace>),
     /// Returns the node's certificate revocation lists.
     Revocations,
     /// Returns the node's root CAs, and the certificates that its own CA has issued.
@@ -298,7 +301,7 @@ pub(crate) enum Answer {
     Policy(Transfer),
     PolicyOfNode(Box<NodeStatus>),
     PolicyStatus(Box<PolicyStatus>),
-    /// Whether the node took a policy or a caller's counts.
+    /// Whether the node took a policy, a caller's counts, or traces to keep.
     Accepted(bool),
     Failed(Failure),
     /// A certificate as PEM, followed by any intermediate certificates.

@@ -48,6 +48,7 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Responds to a query about this node.
 pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
     let wait_max = query.wait_max();
+    let may_read = |service: Option<&str>| node.shows_causes(service);
     match query.for_node(Some(node.name()), &full_name(node.name(), node.id())) {
         Query::Nodes => Answer::Nodes(node.node_infos()),
         Query::Services => Answer::Services(node.service_infos()),
@@ -68,11 +69,14 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
         Query::Describe { service, .. } => description(node, &service),
         Query::Traces(filter) => {
             let recorder = node.telemetry().recorder();
-            Answer::Traces(recorder.map(|recorder| recorder.traces(&filter)).unwrap_or_default())
+            Answer::Traces(recorder.map(|recorder| recorder.traces(&filter, &may_read)).unwrap_or_default())
         }
         Query::Trace { trace } => {
             let recorder = node.telemetry().recorder();
-            Answer::Spans(recorder.map(|recorder| recorder.spans(&trace)).unwrap_or_default())
+            Answer::Spans(recorder.map(|recorder| recorder.spans(&trace, &may_read)).unwrap_or_default())
+        }
+        Query::KeepTraces(traces) => {
+            Answer::Accepted(node.telemetry().recorder().inspect(|recorder| recorder.keep(&traces)).is_some())
         }
         Query::Revocations => {
             let lists = node.revocations().lists();

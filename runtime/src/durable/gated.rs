@@ -242,6 +242,6 @@ fn traced(entity: &Entity, reply: HeldReply) -> HeldReply {
 }
 
 fn refuse<C: Contract>(call: GatedCall<C>, failure: Failure) {
-    inherited::failed(failure.reason());
+    inherited::failed(failure.reason(), failure.detail());
     Gated::<C>::refuse(call, failure);
 }

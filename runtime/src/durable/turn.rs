@@ -138,7 +138,7 @@ impl<'a> Turn<'a> {
         let (service, key) = (&*self.entity.service.name, &*self.entity.key);
         self.entity.service.status.warn(|| tracing::warn!(target: "qmesh::durable", service, key, "{why}"));
         self.record_error(&why);
-        inherited::failed(reason);
+        inherited::failed(reason, &why);
         if let Some(reply) = reply {
             reply.release(Err(Failure::unknown(reason, &*why)));
         }

@@ -29,10 +29,22 @@ impl NodeInner {
         let Some(below) = path.strip_prefix("node/service/") else {
             return path.starts_with("node/callback/");
         };
-        let endpoint = below.split('/').next().and_then(|service| self.endpoint_with_keys(service));
-        endpoint
-            .is_none_or(|endpoint| endpoint.core.policies.len() > BUILT_IN_POLICIES || endpoint.has_layers())
-            || !self.rules().is_empty()
-            || self.policy().has_access_rules()
+        self.may_refuse_members(below.split('/').next())
+    }
+
+    /// Whether every member may read the keys, error texts and logs of a service, or else of the node's other work.
+    pub(crate) fn shows_causes(&self, service: Option<&str>) -> bool {
+        self.config().trace_causes.unwrap_or_else(|| !self.may_refuse_members(service))
+    }
+
+    /// Without a service, only the rules of the node and the mesh count.
+    fn may_refuse_members(&self, service: Option<&str>) -> bool {
+        let has_own_rules = |service| {
+            let endpoint = self.endpoint_with_keys(service);
+            endpoint.is_none_or(|endpoint| {
+                endpoint.core.policies.len() > BUILT_IN_POLICIES || endpoint.has_layers()
+            })
+        };
+        service.is_some_and(has_own_rules) || !self.rules().is_empty() || self.policy().has_access_rules()
     }
 }

@@ -29,9 +29,15 @@ pub struct TraceInfo {
     /// The outcome, if the call failed: `not_sent`, `not_executed` or `unknown`.
     #[serde(default)]
     pub outcome: Option<String>,
-    /// The explanation of the failure.
+    /// The explanation of the failure, or the text of the service's error.
     #[serde(default)]
     pub detail: String,
+    /// The code of the service's error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code: Option<String>,
+    /// The key of the call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
     /// The node that reports the call.
     pub node: String,
     /// The node at the other end, if known.
@@ -65,9 +71,10 @@ pub struct SpanInfo {
     pub parent: Option<String>,
     /// The node that retained the span.
     pub node: String,
-    /// The name of the method that is called, or else the literal `queue` or `handler`.
+    /// The name of the method that is called, the literal `queue` or `handler`, the name of a program's own
+    /// span, or the message of an event.
     pub name: String,
-    /// `client`, `server`, `producer`, `consumer` or `internal`.
+    /// `client`, `server`, `producer`, `consumer`, `internal`, or `event` for a log event.
     pub kind: String,
     /// The start, as Unix time in microseconds by the reporting node's clock.
     pub unix_us: u64,
@@ -76,7 +83,7 @@ pub struct SpanInfo {
     /// The call's status: `ok`, `service_error`, or the failure reason. Empty if the span does not represent
     /// a call.
     pub status: String,
-    /// The explanation of the failure.
+    /// The explanation of the failure, or the text of the service's error.
     #[serde(default)]
     pub detail: String,
     /// Further attributes.
@@ -91,13 +98,34 @@ pub struct TraceFilter {
     /// Only calls of this service.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// Only calls with this result: `ok`, `failed` (any failure other than the service's own
-    /// error), `service_error`, or the reason of the failure.
+    /// Only calls with this result: `ok`, `failed` for any other, `service_error`, `mesh_failure` for
+    /// the rest, or the reason of such a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
     /// Only calls that took at least this long, in milliseconds.
     #[serde(default)]
     pub min_ms: u64,
+    /// Only calls that took at most this long, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_ms: Option<u64>,
+    /// Only traces whose id starts with this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trace: Option<String>,
+    /// Only traces with a call of this method on the node, given as `METHOD` or `SERVICE/METHOD`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub method: Option<String>,
+    /// Only traces with a call of this key on the node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// Only traces with an error or a log event on the node that contains this, in any case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// Only calls that ended at or after this Unix time, in microseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from_unix_us: Option<u64>,
+    /// Only calls that started at or before this Unix time, in microseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to_unix_us: Option<u64>,
     /// The maximum number of calls per node. A node returns at most 1024.
     pub max: u32,
 }
@@ -114,7 +142,13 @@ impl TraceInfo {
         matches!(&*self.kind, "client" | "producer")
     }
 
-    /// Whether the call failed, other than by the service's own error.
+    /// Whether the call has returned a value. All tools count any other call as failed.
+    #[must_use]
+    pub fn is_ok(&self) -> bool {
+        self.status == "ok"
+    }
+
+    /// Whether the mesh has failed the call, which excludes the service's own errors.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         !matches!(&*self.status, "ok" | "service_error")
@@ -143,7 +177,7 @@ impl TraceRow {
         // A program can make several calls in one trace. Prefer the caller's report, then a failed call, then
         // the slowest.
         reports.sort_erased_by_key(|call| {
-            (!call.is_from_caller(), !call.has_failed(), Reverse(call.duration_us))
+            (!call.is_from_caller(), call.is_ok(), !call.has_failed(), Reverse(call.duration_us))
         });
         let mut nodes: Vec<String> = Vec::new();
         for name in reports.iter().flat_map(|call| [Some(&call.node), call.peer.as_ref()]).flatten() {
@@ -152,7 +186,17 @@ impl TraceRow {
             }
         }
         let mut reports = reports.into_iter();
-        Some(Self { call: reports.next()?, nodes, others: reports.collect() })
+        let (mut call, others) = (reports.next()?, Vec::from_iter(reports));
+        // Only the serving node knows the text of its error.
+        let is_its_server = |other: &&TraceInfo| {
+            (&other.service, &other.method, &other.status) == (&call.service, &call.method, &call.status)
+        };
+        if let Some(server) = others.iter().filter(is_its_server).find(|other| !other.detail.is_empty())
+            && call.status == "service_error"
+        {
+            (call.detail, call.code) = (server.detail.clone(), server.code.clone().or(call.code));
+        }
+        Some(Self { call, nodes, others })
     }
 }
 
@@ -167,10 +211,11 @@ impl TraceFilter {
         [Self { outcome: Some("failed".to_owned()), ..self.clone() }, Self { min_ms, ..self }]
     }
 
-    /// The valid values of [`outcome`](Self::outcome): every call status, and `failed` for all failures.
+    /// The valid values of [`outcome`](Self::outcome): every call status, `failed` and `mesh_failure`.
     pub const OUTCOMES: &'static [&'static str] = &[
         "ok",
         "failed",
+        "mesh_failure",
         "service_error",
         "no_endpoint",
         "deadline_exceeded",
@@ -200,7 +245,19 @@ impl TraceFilter {
 impl Default for TraceFilter {
     /// Selects the latest 100 calls.
     fn default() -> Self {
-        Self { service: None, outcome: None, min_ms: 0, max: 100 }
+        Self {
+            service: None,
+            outcome: None,
+            min_ms: 0,
+            max_ms: None,
+            trace: None,
+            method: None,
+            key: None,
+            text: None,
+            from_unix_us: None,
+            to_unix_us: None,
+            max: 100,
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Lays out a trace as a waterfall, for the CLI and the console.
 
+mod gaps;
+
 use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
@@ -13,7 +15,7 @@ use crate::{
 /// and counted in `left_out`.
 const SPANS_MAX: usize = 4096;
 /// Maximum nesting of spans shown for a trace. Deeper spans are omitted, and counted in `left_out`.
-const DEPTH_MAX: usize = 64;
+const DEPTH_MAX: usize = 256;
 
 /// The spans of one trace as rows, each below its parent.
 ///
@@ -29,8 +31,11 @@ pub struct Waterfall {
     pub took_us: u64,
     /// Whether clock skew was detected: a call appeared to be served before it was made.
     pub clocks_differ: bool,
-    /// The number of omitted spans: beyond the first 4096, nested deeper than 64, or duplicated.
+    /// The number of omitted spans: beyond the first 4096, nested deeper than 256, or duplicated.
     pub left_out: u64,
+    /// Sentences that say what the trace lacks. Empty if it is whole.
+    #[serde(default)]
+    pub incomplete: Vec<String>,
 }
 
 /// A span and its position in the waterfall.
@@ -126,10 +131,13 @@ impl<'a> Tree<'a> {
             Some(first) if first.span.kind == "client" => Some(first.span.duration_us),
             _ => longest,
         };
+        let left_out = (spans - rows.len()) as u64;
+        let incomplete = gaps::find(&rows, left_out);
         Waterfall {
             took_us: took.unwrap_or_default(),
             clocks_differ: self.clocks_differ,
-            left_out: (spans - rows.len()) as u64,
+            left_out,
+            incomplete,
             rows,
         }
     }
@@ -245,7 +253,7 @@ mod tests {
         ];
         let waterfall = Waterfall::new(&cycle);
         assert_eq!((waterfall.rows.len(), waterfall.left_out), (2, 3));
-        let ids: Vec<_> = (0..100)
+        let ids: Vec<_> = (0..300)
             .map(|id: u64| (id.to_string(), id.checked_sub(1).map(|ancestor| ancestor.to_string())))
             .collect();
         let deep: Vec<_> =

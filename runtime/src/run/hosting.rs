@@ -77,6 +77,11 @@ pub struct Hosting {
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
     show_payloads: bool,
+    /// Whether traces show keys and the texts of errors (default: unless the service restricts its callers).
+    #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(hide_possible_values = true, value_name = "BOOL")]
+    trace_causes: Option<bool>,
     /// Whether hosts may join the mesh through this node with a token from `qmesh ca invite` (default: true).
     /// If false, the node only accepts peers that have a certificate.
     #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
@@ -316,6 +321,7 @@ impl Hosting {
             config.limits.message_bytes_max = usize::from(mib) << 20;
         }
         config.tap_payloads = self.show_payloads;
+        config.trace_causes = self.trace_causes;
         config.invitations = self.invitations;
         config.relay = self.relay;
         config.limits.memory_budget_bytes =

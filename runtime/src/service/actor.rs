@@ -11,6 +11,7 @@ mod mailbox;
 mod message;
 mod panic;
 mod parallel;
+mod polling;
 mod runner;
 mod shared_turn;
 mod taken_batch;

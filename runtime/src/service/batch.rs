@@ -14,7 +14,7 @@ use crate::{
         AnyCall, CallScope, Conditions, Contract, OneWays, ServiceCore,
         incoming::encoded_sends::EncodedSends, replies::reply::unanswered,
     },
-    telemetry::{HandlerObserver, HandlerTrace, QueuedCall},
+    telemetry::{HandlerObserver, QueuedCall},
 };
 
 /// Maximum calls in a batch. An actor processes one batch per message. A run of undecoded one-way sends may
@@ -171,8 +171,8 @@ impl Batch {
     #[inline(never)]
     fn begin_observed(&self, envelope: &Envelope, inherited: &mut Inherited) {
         if let Some(call) = self.observed(envelope, self.observes_all()) {
-            let HandlerTrace { traced, observer } = HandlerObserver::begin(call, &inherited.log_span);
-            inherited.observe(traced, observer);
+            let trace = HandlerObserver::begin(call, &inherited.log_span);
+            inherited.observe(trace.traced, trace.observer, trace.is_recorded);
         }
     }
 
@@ -195,7 +195,8 @@ impl Batch {
             return None;
         }
         let method = envelope.method()?;
-        Some(scope.queued_call(envelope.method_number(), method, trace, self.queued_at, weight))
+        let call = scope.queued_call(envelope.method_number(), method, trace, self.queued_at, weight);
+        Some(QueuedCall { key: envelope.conditions.head.labels.key(), ..call })
     }
 
     /// Rebinds the batch's `scope` to `core`, if `core` belongs to an entity activation. Has no effect for

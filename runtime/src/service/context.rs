@@ -510,7 +510,7 @@ impl CallScope {
         weight: Option<u64>,
     ) -> QueuedCall<'a> {
         let (service, caller, guest) = (&self.core.telemetry, &self.caller, self.guest.as_ref());
-        QueuedCall { service, caller, guest, method: (number, method), trace, queued_at, weight }
+        QueuedCall { service, caller, guest, method: (number, method), key: None, trace, queued_at, weight }
     }
 
     /// The responses that the caller has not read yet. `None` if the call did not arrive on a channel.

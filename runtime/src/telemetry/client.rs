@@ -12,6 +12,7 @@ use crate::{
         Caller, Failure, Method, Reason,
         inherited::{self, Traced},
     },
+    contract::Code,
     telemetry::{
         Telemetry,
         meter::CallMetrics,
@@ -244,6 +245,17 @@ impl RecordedCall {
             span.set(names::GUEST, guest.to_string());
         }
         self
+    }
+
+    /// Adds the key of the call, and the code of its error, to its span.
+    pub(crate) fn describe(&mut self, telemetry: &Telemetry, key: Option<&str>, code: Option<Code>) {
+        let Some(span) = &mut self.span else { return };
+        if let Some(key) = key.filter(|_| telemetry.records_causes()) {
+            span.set(names::KEY, key.to_owned());
+        }
+        if let Some(code) = code {
+            span.set(names::ERROR_CODE, code.to_string());
+        }
     }
 
     /// Records the duration in other metrics than those that the call has started with.

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use crate::{
     call::{
         LogSpan, SharedLogSpan,
+        handler_notes::HandlerNotes,
         inherited::{HandlerEnd, Observer, Traced},
     },
     telemetry::{
@@ -92,9 +93,9 @@ impl Observer for LoggedHandler {
         }
     }
 
-    fn ended(self: Box<Self>, how: HandlerEnd) {
+    fn ended(self: Box<Self>, how: HandlerEnd, notes: Option<&HandlerNotes>) {
         if let Some(observer) = self.observer {
-            observer.ended(how);
+            observer.ended(how, notes);
         }
     }
 }

@@ -50,8 +50,16 @@ pub(crate) const ROUND_TRIP: &str = "qmesh.round_trip_us";
 pub(crate) const BLOCKED: &str = "qmesh.path.blocked";
 /// Whether the client is pinned to one endpoint.
 pub(crate) const PINNED: &str = "qmesh.pinned";
-/// Marks the span of a failed call whose trace was not retained. It is the only known span of that trace.
+/// Marks the span of a failed or slow call that was not recorded from its start. No other node has its trace.
 pub(crate) const ALONE: &str = "qmesh.alone";
+/// A sentence that says what a node's part of a trace lacks.
+pub(crate) const INCOMPLETE: &str = "qmesh.incomplete";
+/// The key of the call, which selects its entity.
+pub(crate) const KEY: &str = "qmesh.key";
+/// The code of a service's error.
+pub(crate) const ERROR_CODE: &str = "qmesh.error.code";
+/// The level of a log event.
+pub(crate) const LEVEL: &str = "level";
 
 pub(crate) const CLIENT_DURATION: &str = "rpc.client.call.duration";
 pub(crate) const SERVER_DURATION: &str = "rpc.server.call.duration";
@@ -206,7 +214,7 @@ mod tests {
     #[test]
     fn calls_can_be_filtered_by_each_outcome() {
         let outcomes: BTreeSet<_> = TraceFilter::OUTCOMES.iter().collect();
-        assert_eq!(outcomes.len(), STATUSES + 1, "one filter per status, plus `failed`");
+        assert_eq!(outcomes.len(), STATUSES + 2, "one filter per status, plus `failed` and `mesh_failure`");
         for status in [Status::Ok, Status::ServiceError, Status::Failed(Reason::Other)] {
             assert!(outcomes.contains(&status.code()), "{status:?}");
         }

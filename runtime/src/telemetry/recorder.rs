@@ -1,48 +1,45 @@
 //! A node's flight recorder, which retains the spans of some traces in memory, so that they can be viewed
 //! without external tools.
 //!
-//! It decides at the start of a trace whether to retain it, and limits the number of traces per second. It
-//! also retains every trace that OpenTelemetry samples. A failed call whose trace was not retained still
-//! records one span. The number and size of spans are limited (`recorder/store.rs`, `recorder/kept.rs`).
+//! At the start of a trace, it decides whether to record it, and limits the number of such traces per second. It also
+//! records every trace that OpenTelemetry samples. After the result, it decides how long to retain the trace: a
+//! failed or slow one is *notable*. A notable call that was not recorded gets a *late* span (`recorder/late.rs`).
 
 mod bucket;
+pub(crate) mod fair;
 mod kept;
+mod late;
+mod search;
+mod sharing;
 mod store;
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tracing::Level;
 
 use bucket::Bucket;
-pub(crate) use kept::RetainedSpan;
-use store::{RetainedTrace, TraceStore};
+use fair::Class;
+pub(crate) use kept::{RetainedSpan, TEXT_BYTES_MAX, truncated};
+use late::LateLimit;
+pub(crate) use late::{LateCall, UnretainedFailure};
+pub(crate) use sharing::KeptTrace;
+use sharing::Unshared;
+use store::TraceStore;
 
 use crate::{
-    call::{
-        Failure,
-        inherited::{self, Traced},
-    },
+    call::inherited::{self, Traced},
     config::Config,
     random::Random,
-    report::{SpanInfo, TraceFilter, TraceInfo},
     telemetry::{
-        client::CallShape,
         moment::Moment,
-        names::{self, MethodName, Status},
+        names,
         open_telemetry::{
             Context, KeyValue,
-            trace::{SpanId, TraceContextExt as _, TraceId},
+            trace::{SpanId, SpanKind, TraceContextExt as _, TraceId},
         },
     },
 };
-
-/// Maximum unsampled failed calls per second that still record a span.
-const FAILURES_PER_SECOND: u32 = 100;
-/// Maximum spans in one response.
-const ANSWER_SPANS_MAX: usize = 512;
-/// Maximum traces in one response.
-const ANSWER_TRACES_MAX: usize = 1024;
 
 /// The recorder of a node.
 pub(crate) struct Recorder {
@@ -51,11 +48,11 @@ pub(crate) struct Recorder {
     slow: Duration,
     /// Limits the rate of new retained traces.
     new_traces: Bucket,
-    /// Limits the rate of spans for failed calls whose trace was not retained.
-    failures: Bucket,
+    late_limit: LateLimit,
     /// Generates trace ids and span ids.
     ids: Random,
     store: Mutex<TraceStore>,
+    unshared: Unshared,
 }
 
 /// A position in a retained trace: the trace id, and the parent for the next span.
@@ -83,20 +80,6 @@ pub(crate) enum RetentionDecision {
 pub(crate) struct OpenSpan {
     pub(crate) position: TracePosition,
     pub(crate) span: RetainedSpan,
-}
-
-/// A failed call whose trace was not retained.
-#[derive(Clone, Debug)]
-pub(crate) struct UnretainedFailure<'a> {
-    pub(crate) method: MethodName<'a>,
-    pub(crate) shape: CallShape,
-    /// Whether this node was the serving side.
-    pub(crate) is_served: bool,
-    /// `None` if the start time is not known.
-    pub(crate) since: Option<Instant>,
-    /// The other node.
-    pub(crate) peer: Option<&'a str>,
-    pub(crate) failure: &'a Failure,
 }
 
 impl TracePosition {
@@ -128,9 +111,10 @@ impl Recorder {
             node: node.to_owned(),
             slow: config.slow_call,
             new_traces: Bucket::new(per_second),
-            failures: Bucket::new(FAILURES_PER_SECOND),
+            late_limit: LateLimit::new(),
             ids: Random::seeded(random.next()),
             store: Mutex::default(),
+            unshared: Unshared::default(),
         })
     }
 
@@ -157,85 +141,62 @@ impl Recorder {
     /// Stores a finished span.
     pub(crate) fn store_span(&self, open: OpenSpan) {
         let OpenSpan { position, span } = open;
-        // A trace is *notable*, and retained for longer, if it failed or was slow. A control client's calls
-        // are always notable, because the CLI prints the trace id for later lookup.
-        let is_notable = span.is_root
-            && (span.has_failed() || span.took >= self.slow || span.text(names::GUEST).is_some());
-        self.store.lock().add(position.trace, span.bounded(), is_notable);
+        let class = self.class_of(&span);
+        self.add(position.trace, Some(span), class);
     }
 
-    /// Stores one span for a failed call whose trace was not retained, subject to a rate limit.
-    #[cold]
-    pub(crate) fn failed(&self, call: UnretainedFailure<'_>) {
-        if !self.failures.take() {
-            return;
-        }
-        let MethodName { service, method } = call.method;
-        let now = Moment::now();
-        let since = call.since.map_or(now, Moment::of);
-        let mut attributes = vec![
-            KeyValue::new(names::OUTCOME, names::outcome_code(call.failure.outcome())),
-            KeyValue::new(names::ALONE, true),
-        ];
-        attributes.extend(call.peer.map(|peer| KeyValue::new(names::PEER, peer.to_owned())));
-        let span = RetainedSpan {
+    /// Stores a log event below `parent`. An error makes the trace notable.
+    pub(crate) fn event(
+        &self,
+        parent: TracePosition,
+        level: Level,
+        message: String,
+        mut fields: Vec<KeyValue>,
+    ) {
+        fields.insert(0, KeyValue::new(names::LEVEL, level.as_str()));
+        let class = (level == Level::ERROR).then(|| Class::new(&["logged"], &message));
+        let event = RetainedSpan {
             id: self.new_span(),
-            parent: SpanId::INVALID,
-            name: names::method(service, method).into(),
-            kind: call.shape.kind(call.is_served),
-            is_root: true,
-            since,
-            took: now.since(since),
-            status: Some(Status::Failed(call.failure.reason())),
-            detail: call.failure.detail().to_owned(),
-            attributes,
+            parent: parent.span,
+            name: message.into(),
+            kind: SpanKind::Internal,
+            is_root: false,
+            is_event: true,
+            since: Moment::now(),
+            took: Duration::ZERO,
+            status: None,
+            detail: String::new(),
+            attributes: fields,
         };
-        self.store.lock().add(new_trace(&self.ids), span.bounded(), true);
+        self.add(parent.trace, Some(event), class);
     }
 
-    /// The root calls on this node that match the filter, newest first.
-    pub(crate) fn traces(&self, filter: &TraceFilter) -> Vec<TraceInfo> {
-        let store = self.store.lock();
-        let roots = store.traces().flat_map(|(trace, stored)| {
-            stored.spans.iter().rev().filter(|span| span.is_root).map(move |span| (trace, stored, span))
-        });
-        let matching = roots.filter(|(.., span)| matches_filter(filter, span));
-        let max = usize::try_from(filter.max).unwrap_or(usize::MAX).min(ANSWER_TRACES_MAX);
-        let infos = matching.take(max).map(|(trace, stored, span)| {
-            let peer = span.text(names::PEER).or_else(|| last_peer(stored, span));
-            TraceInfo { peer, ..span.summary(trace, &self.node) }
-        });
-        infos.collect()
+    /// The class in which a span makes its trace notable, if it does.
+    fn class_of(&self, span: &RetainedSpan) -> Option<Class> {
+        // A retry or a hedge may make up for a failed attempt.
+        if let Some(status) = span.status.filter(|_| span.has_failed() && !span.has(names::ATTEMPT)) {
+            let code = span.text(names::ERROR_CODE).unwrap_or_default();
+            return Some(Class::new(&[&span.name, status.code(), &code], &span.detail));
+        }
+        if span.is_root && span.took >= self.slow {
+            // Calls that are far slower than the usual slow ones are a shape of their own.
+            let shape = span.took.as_millis().max(1).ilog2().into();
+            return Some(Class { shape, ..Class::new(&[&span.name, "slow"], "") });
+        }
+        // The CLI prints the trace id of its call for a later lookup.
+        (span.is_root && span.has(names::GUEST)).then(|| Class::new(&["requested"], ""))
     }
 
-    /// The spans of all traces whose id starts with `prefix`.
-    pub(crate) fn spans(&self, prefix: &str) -> Vec<SpanInfo> {
-        let store = self.store.lock();
-        let traces = store.traces().filter(|(trace, _)| trace.to_string().starts_with(prefix));
-        let spans = traces.flat_map(|(trace, stored)| stored.spans.iter().map(move |span| (trace, span)));
-        spans.take(ANSWER_SPANS_MAX).map(|(trace, span)| span.info(trace, &self.node)).collect()
+    fn add(&self, trace: TraceId, span: Option<RetainedSpan>, class: Option<Class>) {
+        let becomes_notable = self.store.lock().add(trace, span.map(RetainedSpan::bounded), class);
+        if let Some(class) = class.filter(|_| becomes_notable) {
+            self.unshared.add(trace, class);
+        }
     }
 
     fn new_span(&self) -> SpanId {
         SpanId::from(self.ids.next().max(1))
     }
-}
-
-fn matches_filter(filter: &TraceFilter, span: &RetainedSpan) -> bool {
-    let matches_outcome = match filter.outcome.as_deref() {
-        None => true,
-        Some("failed") => span.has_failed(),
-        Some(code) => span.status.is_some_and(|status| status.code() == code),
-    };
-    let service = filter.service.as_deref();
-    matches_outcome
-        && service.is_none_or(|service| span.method().service == service)
-        && span.took >= Duration::from_millis(filter.min_ms)
-}
-
-/// The node of a call's last attempt, which is the one that replied.
-fn last_peer(stored: &RetainedTrace, call: &RetainedSpan) -> Option<String> {
-    stored.spans.iter().rev().find(|span| span.parent == call.id)?.text(names::PEER)
 }
 
 /// A new trace id.

@@ -12,7 +12,9 @@ use tokio::time::Instant;
 use crate::{
     call::{
         Caller, Failure, LogSpan, Method, Reason, SharedLogSpan,
-        inherited::{HandlerEnd, Observer, Traced},
+        handler_notes::{AttributeValue, HandlerNotes},
+        inherited::{HandlerEnd, Observer, Traced, UnrecordedEnd},
+        key::CallKey,
     },
     telemetry::{
         Telemetry,
@@ -21,8 +23,8 @@ use crate::{
         meter::CallMetrics,
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::Context,
-        recorder::{RetentionDecision, UnretainedFailure},
+        open_telemetry::{Context, KeyValue, Value},
+        recorder::{LateCall, RetentionDecision, UnretainedFailure},
         span::{Span, SpanParent},
         trace::Trace,
         tracer::{NewSpan, Tracer},
@@ -37,6 +39,7 @@ pub(crate) struct HandlerObserver {
     /// The spans of the whole call and of the handler, if the call is recorded here.
     spans: Option<(Span, Span)>,
     one_way: bool,
+    records_causes: bool,
     /// If the call is measured: its arrival time, the service's metrics, and the index of its method.
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
     /// Set if a control client has been watching the node's traffic since the call arrived.
@@ -65,6 +68,7 @@ pub(crate) struct QueuedCall<'a> {
     pub(crate) guest: Option<&'a Caller>,
     /// The number of the method, and the method.
     pub(crate) method: (usize, &'a Method),
+    pub(crate) key: Option<&'a CallKey>,
     pub(crate) trace: &'a Trace,
     pub(crate) queued_at: Instant,
     /// The number of calls that this call represents in the traffic statistics. Set only if a control client
@@ -77,6 +81,15 @@ pub(crate) struct HandlerTrace {
     /// The tracing decision for the calls that the handler makes.
     pub(crate) traced: Traced,
     pub(crate) observer: Option<Box<dyn Observer>>,
+    /// Whether the call has spans on this node.
+    pub(crate) is_recorded: bool,
+}
+
+/// The part of a handler's notes that its span gets.
+struct Noted<'a> {
+    code: Option<&'a str>,
+    cause: &'a str,
+    attributes: &'a [(&'static str, AttributeValue)],
 }
 
 /// The span of a served call, and the tracer for its child spans.
@@ -89,16 +102,16 @@ impl HandlerObserver {
     /// Records the start of the call's handler.
     #[inline]
     pub(crate) fn begin(call: QueuedCall<'_>, log_span: &SharedLogSpan) -> HandlerTrace {
-        let HandlerTrace { traced, observer } =
+        let HandlerTrace { traced, observer, is_recorded } =
             if call.trace.is_unsampled() && call.weight.is_none() && call.service.metrics.is_none() {
-                HandlerTrace { traced: Traced::Unsampled, observer: None }
+                HandlerTrace { traced: Traced::Unsampled, observer: None, is_recorded: false }
             } else {
                 Self::begin_observed(call)
             };
         let is_logged = LogSpan::is_wanted();
         let observer =
             if is_logged { LoggedHandler::begin(&call, log_span, traced, observer) } else { observer };
-        HandlerTrace { traced, observer }
+        HandlerTrace { traced, observer, is_recorded }
     }
 
     #[cold]
@@ -108,18 +121,27 @@ impl HandlerObserver {
         let measured = metrics.map(|metrics| (call.queued_at, Arc::clone(metrics), number));
         let served_flow = call.served_flow().map(|flow| (call.queued_at, flow));
         let is_measured = measured.is_some() || served_flow.is_some();
+        let records_causes = call.service.sink.records_causes();
         let observer_with = |context, spans| -> Box<dyn Observer> {
-            Box::new(Self { context, spans, one_way: method.one_way, measured, served_flow, answered: None })
+            Box::new(Self {
+                context,
+                spans,
+                one_way: method.one_way,
+                records_causes,
+                measured,
+                served_flow,
+                answered: None,
+            })
         };
         let ServerSpan { tracer, span: server } = match call.server_span() {
             Ok(recorded) => recorded,
             Err(Some(span_parent)) => {
                 let observer = Some(observer_with(Some(span_parent.into_context()), None));
-                return HandlerTrace { traced: Traced::Context, observer };
+                return HandlerTrace { traced: Traced::Context, observer, is_recorded: false };
             }
             Err(None) => {
                 let observer = is_measured.then(|| observer_with(None, None));
-                return HandlerTrace { traced: call.unrecorded_trace_state(), observer };
+                return HandlerTrace { traced: call.unrecorded_trace_state(), observer, is_recorded: false };
             }
         };
         let (queued, now) = (Moment::of(call.queued_at), Moment::now());
@@ -132,6 +154,7 @@ impl HandlerObserver {
         HandlerTrace {
             traced: Traced::Context,
             observer: Some(observer_with(Some(context), Some((server, handler)))),
+            is_recorded: true,
         }
     }
 }
@@ -147,15 +170,8 @@ impl Observer for HandlerObserver {
         self.answered = Some(at);
     }
 
-    fn ended(self: Box<Self>, ended: HandlerEnd) {
-        let status = match ended {
-            HandlerEnd::Answered => Status::Ok,
-            HandlerEnd::ServiceError => Status::ServiceError,
-            HandlerEnd::Failed(reason) => Status::Failed(reason),
-            HandlerEnd::Done if self.one_way => Status::Ok,
-            // The handler never replied, so the call counts as cancelled.
-            HandlerEnd::Done | HandlerEnd::Dropped => Status::Failed(Reason::Cancelled),
-        };
+    fn ended(self: Box<Self>, ended: HandlerEnd, notes: Option<&HandlerNotes>) {
+        let status = status_of(ended, self.one_way, notes);
         let ended_at = self.answered.unwrap_or_else(Instant::now);
         if let Some((since, metrics, method)) = &self.measured {
             metrics.record_duration(*method, status, ended_at.saturating_duration_since(*since));
@@ -166,11 +182,83 @@ impl Observer for HandlerObserver {
         let Some((mut server, mut handler)) = self.spans else { return };
         let ended_at = Moment::of(ended_at);
         handler.end_internal(matches!(status, Status::Failed(_)).then_some(status), ended_at);
-        server.end(status, ended_at);
+        let Noted { code, cause, attributes } = Noted::new(status, notes, self.records_causes);
+        if let Some(code) = code {
+            server.set(names::ERROR_CODE, code.to_owned());
+        }
+        for (name, value) in attributes {
+            server.set(name, value_of(value));
+        }
+        server.end_with_cause(status, cause, ended_at);
     }
 }
 
+// === impl Noted ===
+
+impl<'a> Noted<'a> {
+    fn new(status: Status, notes: Option<&'a HandlerNotes>, records_causes: bool) -> Self {
+        let (of_error, of_data) = (notes.filter(|_| status != Status::Ok), notes.filter(|_| records_causes));
+        Self {
+            code: of_error.and_then(|notes| notes.code.as_deref()),
+            cause: of_error.and(of_data).map_or("", |notes| &notes.text),
+            attributes: of_data.map_or(&[], |notes| &notes.attributes),
+        }
+    }
+}
+
+fn status_of(ended: HandlerEnd, is_one_way: bool, notes: Option<&HandlerNotes>) -> Status {
+    match ended {
+        HandlerEnd::Failed(reason) => Status::Failed(reason),
+        HandlerEnd::ServiceError => Status::ServiceError,
+        _ if notes.is_some_and(|notes| notes.is_error) => Status::ServiceError,
+        HandlerEnd::Answered => Status::Ok,
+        HandlerEnd::Done if is_one_way => Status::Ok,
+        // The handler never replied, so the call counts as cancelled.
+        HandlerEnd::Done | HandlerEnd::Dropped => Status::Failed(Reason::Cancelled),
+    }
+}
+
+fn value_of(value: &AttributeValue) -> Value {
+    match value {
+        AttributeValue::Text(text) => text.clone().into(),
+        AttributeValue::Number(number) => (*number).into(),
+    }
+}
+
+// === impl QueuedCall ===
+
 impl QueuedCall<'_> {
+    /// Records a late span for a call that has none, if it has failed or was slow.
+    pub(crate) fn ended_unrecorded(&self, end: &UnrecordedEnd<'_>) {
+        let (sink, (_, method)) = (&self.service.sink, self.method);
+        let status = status_of(end.how, method.one_way, end.notes);
+        let Some(recorder) = sink.recorder().filter(|it| it.is_notable(status, self.queued_at)) else {
+            return;
+        };
+        let Noted { code, cause, attributes } = Noted::new(status, end.notes, sink.records_causes());
+        let call = LateCall {
+            method: MethodName { service: &self.service.service, method: method.name },
+            kind: CallShape::of(method).kind(true),
+            since: self.queued_at,
+            status,
+            code,
+            detail: cause,
+            trace: end.trace,
+        };
+        recorder.store_late(&call, &|all| {
+            all.push(KeyValue::new(names::PEER, self.caller.name().to_owned()));
+            all.extend(self.key().map(|key| KeyValue::new(names::KEY, key.to_owned())));
+            for (name, value) in attributes {
+                all.push(KeyValue::new(*name, value_of(value)));
+            }
+        });
+    }
+
+    /// The call's key, if spans may have it.
+    fn key(&self) -> Option<&str> {
+        self.key.filter(|_| self.service.sink.records_causes()).map(|key| &**key.text())
+    }
+
     /// Records that the call will not run.
     #[cold]
     pub(crate) fn refused(self, failure: &Failure) {
@@ -211,6 +299,7 @@ impl QueuedCall<'_> {
             is_served: true,
             since: Some(self.queued_at),
             peer: Some(self.caller.name()),
+            key: self.key(),
             failure,
         });
     }
@@ -252,6 +341,9 @@ impl QueuedCall<'_> {
         server.set(names::PEER, self.caller.name().to_owned());
         if let Some(guest) = self.guest() {
             server.set(names::GUEST, guest.to_string());
+        }
+        if let Some(key) = self.key() {
+            server.set(names::KEY, key.to_owned());
         }
         Ok(ServerSpan { tracer, span: server })
     }

@@ -15,7 +15,7 @@ use crate::{
             Array, Context, KeyValue, StringValue, Value,
             trace::{Status as SpanStatus, TraceContextExt as _},
         },
-        recorder::{OpenSpan, Recorder, TracePosition},
+        recorder::{OpenSpan, Recorder, TEXT_BYTES_MAX, TracePosition, truncated},
     },
 };
 
@@ -113,6 +113,15 @@ impl Span {
 
     /// Ends the span with the call's result at the given time. Ending it again has no effect.
     pub(crate) fn end(&mut self, status: Status, at: Moment) {
+        self.end_with_cause(status, "", at);
+    }
+
+    /// Like [`end`](Self::end), with the text of an error, which may be empty.
+    pub(crate) fn end_with_cause(&mut self, status: Status, cause: &str, at: Moment) {
+        let cause = truncated(cause, TEXT_BYTES_MAX);
+        if let Some(RecorderSpan { open, .. }) = &mut self.retained {
+            cause.clone_into(&mut open.span.detail);
+        }
         if self.is_exported {
             let span = self.as_parent.context.span();
             for key in names::RPC_STATUS {
@@ -121,7 +130,8 @@ impl Span {
             // As in the metrics, every status but `Ok` is an error, including the service's own error.
             if status != Status::Ok {
                 span.set_attribute(KeyValue::new(names::ERROR_TYPE, status.code()));
-                span.set_status(SpanStatus::error(status.code()));
+                let description = if cause.is_empty() { status.code() } else { cause };
+                span.set_status(SpanStatus::error(description.to_owned()));
             }
             span.end_with_timestamp(at.wall.max(self.started));
         }
@@ -130,24 +140,8 @@ impl Span {
 
     /// Records the failure of the call.
     pub(crate) fn end_failed(&mut self, failure: &Failure) {
-        let status = Status::Failed(failure.reason());
-        let outcome = names::outcome_code(failure.outcome());
-        let at = Moment::now();
-        if self.is_exported {
-            let span = self.as_parent.context.span();
-            for key in names::RPC_STATUS {
-                span.set_attribute(KeyValue::new(key, status.code()));
-            }
-            span.set_attribute(KeyValue::new(names::ERROR_TYPE, status.code()));
-            span.set_attribute(KeyValue::new(names::OUTCOME, outcome));
-            span.set_status(SpanStatus::error(failure.detail().to_owned()));
-            span.end_with_timestamp(at.wall.max(self.started));
-        }
-        if let Some(RecorderSpan { open, .. }) = &mut self.retained {
-            open.span.attributes.push(KeyValue::new(names::OUTCOME, outcome));
-            failure.detail().clone_into(&mut open.span.detail);
-        }
-        self.store_in_recorder(Some(status), at);
+        self.set(names::OUTCOME, names::outcome_code(failure.outcome()));
+        self.end_with_cause(Status::Failed(failure.reason()), failure.detail(), Moment::now());
     }
 
     /// Ends a span that is not itself a call, such as the queue or handler span, at the given time.

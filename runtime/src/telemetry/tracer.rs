@@ -141,6 +141,7 @@ impl Tracer {
             name,
             kind,
             is_root: parent_position.is_none_or(|parent_position| !parent_position.is_local),
+            is_event: false,
             since,
             took: Duration::ZERO,
             status: None,

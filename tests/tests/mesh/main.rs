@@ -24,6 +24,7 @@ mod backpressure;
 mod balancing;
 mod batches;
 mod bulk;
+mod causes;
 mod certificate_files;
 mod codecs;
 mod compatibility;

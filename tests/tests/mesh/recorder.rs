@@ -271,11 +271,13 @@ async fn a_failed_call_that_was_not_sampled_leaves_one_span() {
     assert_eq!(retained.len(), 1);
     // `qmesh.alone` marks the only retained span of a trace that was not sampled.
     assert_eq!(retained[0].attributes["qmesh.alone"], true);
-    // The node retains at most 100 failed calls. Newer failures replace the oldest.
+    // One kind of failure gets 1000 late spans a second, and then one in 10 ms.
     for _ in 0..5000 {
         assert!(client.slow().timeout(Duration::ZERO).await.is_err());
     }
-    assert_eq!(nodes[2].traces(&with_outcome("failed")).len(), 100);
+    let mut all_failed = with_outcome("failed");
+    all_failed.max = u32::MAX;
+    assert_eq!(nodes[2].traces(&all_failed).len(), 1001);
     TestMesh::shut_down(nodes).await;
 }
 

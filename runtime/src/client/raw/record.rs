@@ -1,5 +1,7 @@
 //! The record of a call by name, for telemetry.
 
+use std::sync::Arc;
+
 use serde_json::{Value, value::RawValue};
 use tokio::time::Instant;
 
@@ -23,6 +25,7 @@ pub(super) struct CallRecord<'a> {
     /// Whether the method has its own label in the metrics.
     is_labelled: bool,
     started_at: Instant,
+    key: Option<Arc<str>>,
 }
 
 /// Returns the service and method names of a call by name. The `route` of such a call has only one method.
@@ -83,7 +86,8 @@ impl<'a> CallRecord<'a> {
         });
         let recorded = RecordedCall::watched(recorded, watched.clone());
         (options.trace, options.watched) = (trace, watched);
-        Self { node, route, recorded, is_labelled: known.is_some(), started_at: Instant::now() }
+        let key = options.labels.key().map(|key| Arc::clone(key.text()));
+        Self { node, route, recorded, is_labelled: known.is_some(), started_at: Instant::now(), key }
     }
 
     /// Finishes the record and returns the call's result. If the result is a failure, adds the method's name
@@ -112,6 +116,7 @@ impl<'a> CallRecord<'a> {
                 is_served: false,
                 since: Some(self.started_at),
                 peer: failure.endpoint(),
+                key: self.key.as_deref(),
                 failure,
             });
         }
@@ -122,6 +127,7 @@ impl<'a> CallRecord<'a> {
             {
                 recorded.measure_in(own);
             }
+            recorded.describe(self.node.telemetry(), self.key.as_deref(), None);
             let as_result = |kind| if kind == AnswerKind::Value { Ok(()) } else { Err(()) };
             recorded.end(&kind.map(as_result).map_err(Failure::clone));
         }

@@ -33,6 +33,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("stream_grace"),
     Setting::fixed("message_mib_max"),
     Setting::fixed("show_payloads"),
+    Setting::fixed("trace_causes"),
     Setting::fixed("invitations"),
     Setting::fixed("relay"),
     Setting::fixed("memory_budget_mib"),

@@ -17,7 +17,7 @@ use crate::{
     },
     service::{
         Conditions, Context, Serve,
-        actor::{guards::StartedOneWays, panic::poll_caught, taken_batch::TakenBatch},
+        actor::{guards::StartedOneWays, polling::poll_handler, taken_batch::TakenBatch},
         context::BlockingGuard,
         load::running::RunningCall,
     },
@@ -77,7 +77,7 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
     service: &mut S,
     taken: &mut TakenBatch,
 ) -> Result<(), ActorProcessingErr> {
-    let scope = Arc::clone(&taken.batch.scope);
+    let (scope, queued_at) = (Arc::clone(&taken.batch.scope), taken.batch.queued_at);
     let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
     let mut one_way = StartedOneWays::new(&scope);
     // The deadline, retry budget and trace that a handler's nested calls inherit.
@@ -107,8 +107,7 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
                 inherited::reset_budget(context.head().allowance);
             }
         });
-        let result =
-            poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx, || &scope.core.calls))).await;
+        let result = poll_fn(|cx| poll_handler(run.as_mut(), cx, &mut inherited, context, &queued_at)).await;
         // After a panic, still signal a change to watchers, because the handler may have saved changes
         // first.
         result.inspect_err(|_panic| scope.core.changes.record_before_loss())?;

@@ -1,6 +1,7 @@
 //! Turns the panic of a handler into the failure of its actor.
 
 use std::{
+    any::Any,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
     task::{Context, Poll},
@@ -8,10 +9,13 @@ use std::{
 
 use ractor::ActorProcessingErr;
 
-use crate::task::Tasks;
+use crate::{
+    call::handler_notes,
+    task::{Panic, Tasks},
+};
 
-/// Polls a handler, and turns a panic into an error. The panic's message goes to the owner of `tasks`, and not into
-/// the error, which callers can see.
+/// Polls a handler, and turns a panic into an error. The panic's message goes to the owner of `tasks` and to the
+/// trace, and not into the error, which callers can see.
 #[inline]
 pub(super) fn poll_caught<'a, T>(
     handler: Pin<&mut (impl Future<Output = T> + ?Sized)>,
@@ -21,10 +25,16 @@ pub(super) fn poll_caught<'a, T>(
     match catch_unwind(AssertUnwindSafe(|| handler.poll(cx))) {
         Ok(polled) => polled.map(Ok),
         Err(payload) => {
-            tasks().report_panic(&*payload);
+            report(&*payload, tasks());
             Poll::Ready(Err(panicked()))
         }
     }
+}
+
+#[cold]
+fn report(payload: &(dyn Any + Send), tasks: &Tasks) {
+    handler_notes::add_cause(None, Panic::of(payload).to_string());
+    tasks.report_panic(payload);
 }
 
 #[cold]

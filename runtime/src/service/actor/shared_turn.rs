@@ -24,7 +24,7 @@ use crate::{
             ServiceMessage,
             guards::{SharedStateGuard, StartedOneWays},
             handlers::AnyState,
-            panic::poll_caught,
+            polling::poll_handler,
             taken_batch::TakenBatch,
         },
         inbox::parking::OccupiedSlot,
@@ -60,7 +60,7 @@ pub(super) fn run<C: Serve<S>, S>(
         // uses.
         let held = &held;
         let (service, run_state) = (typed(held.state()), &held.run_state);
-        let scope = Arc::clone(&taken.batch.scope);
+        let (scope, queued_at) = (Arc::clone(&taken.batch.scope), taken.batch.queued_at);
         // Declare the call's inbox slot here so that it is released last, after the handler is dropped.
         let mut slot;
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
@@ -86,8 +86,7 @@ pub(super) fn run<C: Serve<S>, S>(
             taken.enter_next(&mut context, &mut inherited);
             let mut handler = pin!(C::shared(service, &context, taken.take_entered().into_typed::<C>()));
             let mut poll = |cx: &mut TaskContext<'_>| {
-                inherited
-                    .poll(|| poll_caught(handler.as_mut(), cx, || &scope.core.calls))
+                poll_handler(handler.as_mut(), cx, &mut inherited, &context, &queued_at)
                     .map(|result| result.is_ok())
             };
             let first = poll(&mut TaskContext::from_waker(Waker::noop()));

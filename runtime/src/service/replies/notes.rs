@@ -6,7 +6,7 @@ use std::{fmt::Display, ops::Deref, sync::Arc};
 
 use crate::{
     call::{
-        inherited,
+        handler_notes, inherited,
         notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
         uncaught,
     },
@@ -103,7 +103,7 @@ pub fn explained<T, E>(
     explain: impl FnOnce(&E) -> (Option<String>, Option<Code>),
 ) -> Result<T, E> {
     if let Err(error) = &answer
-        && (cx.head().labels.response_metadata().is_some() || inherited::has_received_uncaught())
+        && needs_explanation(cx)
     {
         let ((text, code), marks) = cause::collect(|| explain(error));
         record_error(cx, text, code, marks);
@@ -111,7 +111,15 @@ pub fn explained<T, E>(
     answer
 }
 
+#[cold]
+fn needs_explanation(cx: &Context) -> bool {
+    cx.core().telemetry.sink.tracer().is_some()
+        || cx.head().labels.response_metadata().is_some()
+        || inherited::has_received_uncaught()
+}
+
 fn record_error(cx: &Context, text: Option<String>, code: Option<Code>, marks: Marks) {
+    handler_notes::add_cause(code.map(|code| code.to_string()), text.clone().unwrap_or_default());
     uncaught::check_code(code, marks.cause(code));
     let Some(buffer) = cx.head().labels.response_metadata() else { return };
     buffer.write(|notes| {

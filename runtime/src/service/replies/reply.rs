@@ -173,8 +173,7 @@ impl<T: 'static, E: 'static> Reply<T, E> {
             Err(answer) => error.write(codec, answer, &mut |body| send(status::SERVICE_ERROR, body)),
         };
         if let Err(error) = sent {
-            inherited::failed(Reason::BadReply);
-            self.fail(not_encodable(&error), inherited::report());
+            self.answer_with_failure(not_encodable(&error));
         }
     }
 }
@@ -195,7 +194,7 @@ impl<T, E> Reply<T, E> {
 
     /// Responds with a failure that the handler reported.
     pub(crate) fn answer_with_failure(mut self, failure: Failure) {
-        inherited::failed(failure.reason());
+        inherited::failed(failure.reason(), failure.detail());
         self.fail(failure, inherited::report());
     }
 

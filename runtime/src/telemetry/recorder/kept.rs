@@ -9,6 +9,7 @@ use std::{
 use serde_json::Value as Json;
 
 use crate::{
+    call::Reason,
     collections::CollectByInsert,
     report::{SpanInfo, TraceInfo},
     telemetry::{
@@ -23,10 +24,14 @@ use crate::{
 };
 
 /// Maximum bytes in a retained span's name, and in its failure's explanation. Longer strings are truncated.
-const TEXT_BYTES_MAX: usize = 256;
-/// Maximum total bytes in a retained span's attributes, counting keys, strings, and 8 per number. Further
-/// attributes are dropped.
-const ATTRIBUTE_BYTES_MAX: usize = 1024;
+pub(crate) const TEXT_BYTES_MAX: usize = 512;
+/// Maximum total bytes in a retained span's attributes, counting keys, strings, and 8 per number. A string that
+/// exceeds it is truncated, and further attributes are dropped.
+const ATTRIBUTE_BYTES_MAX: usize = 2048;
+/// The same for a log event, which may have a stack trace.
+const EVENT_BYTES_MAX: usize = 6144;
+/// What an allocator typically adds to an allocation, with the counters of an `Arc`.
+const ALLOCATION_OVERHEAD_BYTES: usize = 32;
 
 /// A retained span.
 #[derive(Clone, Debug)]
@@ -38,6 +43,8 @@ pub(crate) struct RetainedSpan {
     pub(crate) kind: SpanKind,
     /// Whether the span has no ancestor on this node.
     pub(crate) is_root: bool,
+    /// Whether it is a log event, whose name is its message.
+    pub(crate) is_event: bool,
     /// When the span started.
     pub(crate) since: Moment,
     /// The span's duration.
@@ -53,23 +60,67 @@ impl RetainedSpan {
     /// Truncates the span to the size limits.
     pub(crate) fn bounded(mut self) -> Self {
         if self.name.len() > TEXT_BYTES_MAX {
-            self.name = truncated(&self.name).to_owned().into();
+            self.name = truncated(&self.name, TEXT_BYTES_MAX).to_owned().into();
         }
-        if self.detail.len() > TEXT_BYTES_MAX {
-            self.detail.truncate(truncated(&self.detail).len());
+        if self.detail.capacity() > TEXT_BYTES_MAX {
+            self.detail = truncated(&self.detail, TEXT_BYTES_MAX).to_owned();
         }
-        let mut bytes_left = ATTRIBUTE_BYTES_MAX;
-        self.attributes.retain(|attribute| {
-            let remaining = bytes_left.checked_sub(attribute.key.as_str().len() + bytes(&attribute.value));
+        let mut bytes_left = if self.is_event { EVENT_BYTES_MAX } else { ATTRIBUTE_BYTES_MAX };
+        self.attributes.retain_mut(|attribute| {
+            let Some(room) = bytes_left.checked_sub(attribute.key.as_str().len()) else { return false };
+            if let Value::String(text) = &attribute.value
+                && text.as_str().len() > room
+            {
+                // Half of the room is left for the attributes after it.
+                attribute.value = truncated(text.as_str(), room / 2).to_owned().into();
+            }
+            let remaining = room.checked_sub(bytes(&attribute.value));
             bytes_left = remaining.unwrap_or(bytes_left);
             remaining.is_some()
         });
+        self.attributes.shrink_to_fit();
         self
     }
 
-    /// Whether the call failed, other than by the service's own error.
-    pub(crate) const fn has_failed(&self) -> bool {
-        matches!(self.status, Some(Status::Failed(_)))
+    /// An upper estimate of the memory that the span owns.
+    pub(crate) fn owned_bytes(&self) -> usize {
+        let name = if let Cow::Owned(name) = &self.name { name.capacity() } else { 0 };
+        let mut total = name + self.detail.capacity() + 3 * ALLOCATION_OVERHEAD_BYTES;
+        for attribute in &self.attributes {
+            total += size_of::<KeyValue>() + attribute.key.as_str().len() + bytes(&attribute.value);
+            total += ALLOCATION_OVERHEAD_BYTES;
+        }
+        total
+    }
+
+    /// Whether the call did not return a value.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.status.is_some_and(|status| status != Status::Ok)
+    }
+
+    /// Whether its texts come from the program, and not from the mesh.
+    pub(crate) fn has_data(&self) -> bool {
+        let is_served = !matches!(self.kind, SpanKind::Client | SpanKind::Producer);
+        match self.status {
+            Some(Status::Failed(Reason::Panicked)) => is_served,
+            Some(Status::Failed(_)) => false,
+            _ => true,
+        }
+    }
+
+    /// Whether an error's text or code, or an event, contains `lower_case` in any case.
+    pub(crate) fn mentions(&self, lower_case: &str) -> bool {
+        let is_in = |text: &str| !text.is_empty() && text.to_lowercase().contains(lower_case);
+        if self.is_event {
+            return is_in(&self.name) || self.attributes.iter().any(|field| is_in(&field.value.as_str()));
+        }
+        is_in(&self.detail) || self.text(names::ERROR_CODE).is_some_and(|code| is_in(&code))
+    }
+
+    /// Its start and its end, as Unix time in microseconds.
+    pub(crate) fn unix_us(&self) -> (u64, u64) {
+        let start = unix_us(self.since.wall);
+        (start, start.saturating_add(micros(self.took)))
     }
 
     pub(crate) fn info(&self, trace: TraceId, node: &str) -> SpanInfo {
@@ -83,7 +134,7 @@ impl RetainedSpan {
             parent: (self.parent != SpanId::INVALID).then(|| self.parent.to_string()),
             node: node.to_owned(),
             name: self.name.clone().into_owned(),
-            kind: kind(&self.kind).to_owned(),
+            kind: if self.is_event { "event" } else { kind(&self.kind) }.to_owned(),
             unix_us: unix_us(self.since.wall),
             duration_us: micros(self.took),
             status: self.status.map_or("", Status::code).to_owned(),
@@ -105,6 +156,8 @@ impl RetainedSpan {
             status: self.status.map_or("", Status::code).to_owned(),
             outcome: self.text(names::OUTCOME),
             detail: self.detail.clone(),
+            code: self.text(names::ERROR_CODE),
+            key: self.text(names::KEY),
             node: node.to_owned(),
             peer: self.text(names::PEER),
         }
@@ -116,6 +169,10 @@ impl RetainedSpan {
         MethodName { service, method }
     }
 
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.attributes.iter().any(|attribute| attribute.key.as_str() == key)
+    }
+
     /// The value of a string attribute.
     pub(crate) fn text(&self, key: &str) -> Option<String> {
         let attribute = self.attributes.iter().find(|attribute| attribute.key.as_str() == key)?;
@@ -123,8 +180,8 @@ impl RetainedSpan {
     }
 }
 
-fn truncated(text: &str) -> &str {
-    text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or(text)
+pub(crate) fn truncated(text: &str, bytes_max: usize) -> &str {
+    text.get(..text.floor_char_boundary(bytes_max)).unwrap_or(text)
 }
 
 fn bytes(value: &Value) -> usize {
@@ -177,6 +234,7 @@ mod tests {
             name: "x".repeat(1000).into(),
             kind: SpanKind::Client,
             is_root: true,
+            is_event: false,
             since: Moment::now(),
             took: Duration::ZERO,
             status: None,
@@ -186,9 +244,10 @@ mod tests {
         let span = span.bounded();
         assert_eq!(
             (span.name.len(), span.detail.len()),
-            (256, 255),
+            (TEXT_BYTES_MAX, TEXT_BYTES_MAX - 1),
             "truncation respects character boundaries"
         );
-        assert_eq!(span.attributes.len(), 1024 / 106);
+        let sizes = span.attributes.iter().map(|it| it.key.as_str().len() + bytes(&it.value));
+        assert!((ATTRIBUTE_BYTES_MAX - 106..=ATTRIBUTE_BYTES_MAX).contains(&sizes.sum()));
     }
 }

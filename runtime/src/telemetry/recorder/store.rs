@@ -1,151 +1,133 @@
-//! Stores a node's recent traces, and retains *notable* (slow or failed) ones for longer. Sans-I/O, with no
-//! clock.
+//! Stores a node's recent traces, and retains *notable* ones for longer. Sans-I/O, with no clock.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 
 use crate::{
     collections::SortErased,
-    telemetry::{open_telemetry::trace::TraceId, recorder::kept::RetainedSpan},
+    telemetry::{
+        names,
+        open_telemetry::trace::TraceId,
+        recorder::{
+            fair::{self, Class, Entry},
+            kept::RetainedSpan,
+        },
+    },
 };
 
-/// Maximum total number of spans in the recent traces. The notable traces have a separate limit of the same
-/// size. When a group exceeds its limit, its least recently updated trace is evicted.
-const SPANS_MAX: usize = 4096;
-/// The maximum number of spans of one trace. Further ones are only counted, unless they are root
-/// spans.
-const SPANS_PER_TRACE_MAX: usize = 256;
+/// Maximum memory of the recent traces. The notable traces have a separate limit of the same size.
+pub(super) const POOL_BYTES_MAX: usize = 8 << 20;
+/// A full pool is reduced to this size.
+const POOL_BYTES_AFTER_EVICTION: usize = POOL_BYTES_MAX / 8 * 7;
+/// Maximum memory of a node's part of one trace. Further spans are only counted. A program's own spans and events
+/// stop at half of it, and successful calls at three quarters.
+pub(super) const TRACE_BYTES_MAX: usize = 320 << 10;
+/// The memory of a trace without spans: its slot in a table that may be half empty, and its entry in an eviction.
+const TRACE_OVERHEAD_BYTES: usize = 3 * size_of::<(TraceId, RetainedTrace)>() + 2 * size_of::<Entry>();
 
 /// The retained traces.
 #[derive(Debug, Default)]
 pub(crate) struct TraceStore {
     traces: HashMap<TraceId, RetainedTrace>,
-    recent: TraceOrder,
-    notable: TraceOrder,
+    /// The memory of the recent and of the notable traces.
+    bytes: [usize; 2],
     /// How many spans have arrived.
     arrivals: u64,
 }
 
 /// This node's part of a trace.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct RetainedTrace {
     pub(crate) spans: Vec<RetainedSpan>,
-    /// The number of spans that were dropped because the trace had reached `SPANS_PER_TRACE_MAX`.
+    /// The number of spans that were dropped because of [`TRACE_BYTES_MAX`].
     pub(crate) left_out: usize,
-    is_notable: bool,
-    /// The trace's position in the eviction order.
-    at: u64,
+    /// Why the trace is notable, if it is. The first reason counts, since it is the closest to the cause.
+    pub(crate) class: Option<Class>,
+    /// The memory that its spans own.
+    owned_bytes: usize,
+    /// The arrival of its latest span.
+    arrival: u64,
 }
 
-/// Traces, ordered by the arrival of their latest span.
-#[derive(Debug, Default)]
-struct TraceOrder {
-    order: BTreeMap<u64, TraceId>,
-    /// The total number of spans in these traces.
-    spans: usize,
-}
+// === impl TraceStore ===
 
 impl TraceStore {
-    /// Stores a span. If the span is notable, its whole trace is retained for longer.
-    pub(crate) fn add(&mut self, trace: TraceId, span: RetainedSpan, is_notable: bool) {
+    /// Stores a span, if there is one. With a `class`, the whole trace is retained for longer. Returns whether it
+    /// has become notable by that.
+    pub(crate) fn add(&mut self, trace: TraceId, span: Option<RetainedSpan>, class: Option<Class>) -> bool {
         self.arrivals += 1;
-        let at = self.arrivals;
-        let stored = self.traces.entry(trace).or_insert_with(|| RetainedTrace {
-            spans: Vec::new(),
-            left_out: 0,
-            is_notable: false,
-            at,
+        let stored = self.traces.entry(trace).or_insert_with(|| {
+            self.bytes[0] += TRACE_OVERHEAD_BYTES;
+            RetainedTrace::default()
         });
-        let queue = if stored.is_notable { &mut self.notable } else { &mut self.recent };
-        queue.order.remove(&stored.at);
-        queue.spans -= stored.spans.len();
-        if stored.spans.len() < SPANS_PER_TRACE_MAX || span.is_root {
-            stored.spans.push(span);
-        } else {
-            stored.left_out += 1;
+        self.bytes[stored.pool()] -= stored.bytes();
+        let becomes_notable = stored.class.is_none() && class.is_some();
+        stored.class = stored.class.or(class);
+        stored.arrival = self.arrivals;
+        if let Some(span) = span {
+            stored.push(span);
         }
-        stored.is_notable |= is_notable;
-        stored.at = at;
-        let queue = if stored.is_notable { &mut self.notable } else { &mut self.recent };
-        queue.order.insert(at, trace);
-        queue.spans += stored.spans.len();
-        while queue.spans > SPANS_MAX
-            && let Some((_, oldest)) = queue.order.pop_first()
-        {
-            queue.spans -= self.traces.remove(&oldest).map_or(0, |evicted| evicted.spans.len());
+        let pool = stored.pool();
+        self.bytes[pool] += stored.bytes();
+        if self.bytes[pool] > POOL_BYTES_MAX {
+            self.evict_from(pool);
         }
+        becomes_notable
+    }
+
+    pub(crate) fn get(&self, trace: TraceId) -> Option<&RetainedTrace> {
+        self.traces.get(&trace)
     }
 
     /// All retained traces, newest first.
-    pub(crate) fn traces(&self) -> impl Iterator<Item = (TraceId, &RetainedTrace)> {
-        let mut order: Vec<_> = self.recent.order.iter().chain(&self.notable.order).collect();
-        order.sort_erased_by(|(one, _), (other, _)| other.cmp(one));
-        order.into_iter().filter_map(|(_, trace)| Some((*trace, self.traces.get(trace)?)))
+    pub(crate) fn traces(&self) -> Vec<(&TraceId, &RetainedTrace)> {
+        let mut traces: Vec<_> = self.traces.iter().collect();
+        traces.sort_erased_by(|(_, one), (_, other)| other.arrival.cmp(&one.arrival));
+        traces
+    }
+
+    #[cold]
+    fn evict_from(&mut self, pool: usize) {
+        let mut entries = Vec::new();
+        for (trace, stored) in &self.traces {
+            if stored.pool() == pool {
+                let (id, class) = (u128::from_be_bytes(trace.to_bytes()), stored.class.unwrap_or_default());
+                entries.push(Entry { id, class, arrival: stored.arrival, bytes: stored.bytes() });
+            }
+        }
+        for evicted in fair::excess(entries, POOL_BYTES_AFTER_EVICTION) {
+            self.traces.remove(&TraceId::from(evicted.id));
+            self.bytes[pool] -= evicted.bytes;
+        }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
+// === impl RetainedTrace ===
 
-    use super::*;
-    use crate::telemetry::{
-        moment::Moment,
-        open_telemetry::trace::{SpanId, SpanKind},
-    };
-
-    fn span(is_root: bool) -> RetainedSpan {
-        RetainedSpan {
-            id: SpanId::from(1),
-            parent: SpanId::INVALID,
-            name: "a.B/c".into(),
-            kind: SpanKind::Server,
-            is_root,
-            since: Moment::now(),
-            took: Duration::ZERO,
-            status: None,
-            detail: String::new(),
-            attributes: Vec::new(),
+impl RetainedTrace {
+    fn push(&mut self, span: RetainedSpan) {
+        let quarters = match &span {
+            span if span.has_failed() => 4,
+            span if span.status.is_some() || span.is_root || span.name == names::HANDLER_SPAN => 3,
+            _ => 2,
+        };
+        if self.bytes() >= TRACE_BYTES_MAX / 4 * quarters {
+            self.left_out += 1;
+            return;
         }
+        if self.spans.len() == self.spans.capacity() {
+            // Most parts have one to three spans, and doubling would waste much of the pool.
+            self.spans.reserve_exact(1 + self.spans.len() / 4);
+        }
+        self.owned_bytes += span.owned_bytes();
+        self.spans.push(span);
     }
 
-    fn ids(store: &TraceStore) -> Vec<u128> {
-        store.traces().map(|(trace, _)| u128::from_be_bytes(trace.to_bytes())).collect()
+    const fn bytes(&self) -> usize {
+        TRACE_OVERHEAD_BYTES + self.spans.capacity() * size_of::<RetainedSpan>() + self.owned_bytes
     }
 
-    #[test]
-    fn a_notable_trace_keeps_all_its_spans_despite_later_traces() {
-        let mut store = TraceStore::default();
-        store.add(1.into(), span(false), false);
-        store.add(2.into(), span(true), true);
-        store.add(1.into(), span(true), true);
-        for fast in 10..20_000_u128 {
-            store.add(fast.into(), span(false), false);
-            store.add(fast.into(), span(true), false);
-        }
-        let stored = ids(&store);
-        assert_eq!(stored.len(), SPANS_MAX / 2 + 2);
-        assert_eq!((stored[0], &stored[stored.len() - 2..]), (19_999, &[1, 2][..]));
-        assert_eq!(store.traces.len(), stored.len());
-        assert_eq!(store.traces[&1.into()].spans.len(), 2);
-        // A later span is added to the notable trace, which makes it the newest.
-        store.add(1.into(), span(false), false);
-        assert_eq!(ids(&store)[0], 1);
-    }
-
-    #[test]
-    fn notable_traces_are_limited_and_the_most_recent_are_retained() {
-        let mut store = TraceStore::default();
-        for slow in 0..10_000_u128 {
-            store.add(slow.into(), span(true), true);
-            store.add(7.into(), span(false), false);
-        }
-        let stored = ids(&store);
-        assert_eq!((store.notable.spans, store.recent.spans), (SPANS_MAX, 0));
-        assert!(
-            stored.contains(&7) && !stored.contains(&8),
-            "a trace that keeps receiving spans is not evicted"
-        );
-        assert_eq!(store.traces[&7.into()].spans.len(), SPANS_PER_TRACE_MAX);
-        assert_eq!(store.traces[&7.into()].left_out, 10_001 - SPANS_PER_TRACE_MAX);
+    /// The index in [`TraceStore::bytes`].
+    fn pool(&self) -> usize {
+        usize::from(self.class.is_some())
     }
 }

@@ -1,8 +1,7 @@
 //! Tests of the recorder's retention and queries.
 
-use opentelemetry::trace::SpanKind;
-
-use super::*;
+use super::{store::POOL_BYTES_MAX, *};
+use crate::{report::TraceFilter, telemetry::names::Status};
 
 fn recorder() -> Recorder {
     Recorder::new("near", &Config::local(), &Random::seeded(7)).unwrap()
@@ -17,6 +16,7 @@ fn call(recorder: &Recorder, parent_position: Option<TracePosition>, attributes:
         name: "a.B/c".into(),
         kind: SpanKind::Client,
         is_root: parent_position.is_none(),
+        is_event: false,
         since: Moment::now(),
         took: Duration::ZERO,
         status: Some(Status::Ok),
@@ -34,9 +34,9 @@ fn a_control_clients_trace_is_retained_despite_later_traces() {
     let ids = [&by_control_client, &by_program].map(|call| call.position.trace.to_string());
     recorder.store_span(by_control_client);
     recorder.store_span(by_program);
-    let span_counts = || ids.each_ref().map(|id| recorder.spans(id).len());
+    let span_counts = || ids.each_ref().map(|id| recorder.spans(id, &|_| true).len());
     assert_eq!(span_counts(), [1, 1]);
-    for _ in 0..10_000 {
+    for _ in 0..30_000 {
         recorder.store_span(call(&recorder, None, Vec::new()));
     }
     assert_eq!(span_counts(), [1, 0]);
@@ -54,7 +54,45 @@ fn a_successful_call_names_the_node_that_responded() {
         ));
     }
     recorder.store_span(root_call);
-    let listed = recorder.traces(&TraceFilter::default());
+    let listed = recorder.traces(&TraceFilter::default(), &|_| true);
     assert_eq!(listed.len(), 1);
     assert_eq!(listed[0].peer.as_deref(), Some("far"));
+}
+
+#[test]
+fn a_flood_of_distinct_errors_stays_within_the_memory_limit_and_displaces_no_other_method() {
+    let recorder = recorder();
+    let fail = |name: &'static str, detail: String| {
+        let mut open = call(&recorder, None, vec![KeyValue::new(names::KEY, detail.clone())]);
+        (open.span.name, open.span.status, open.span.detail) =
+            (name.into(), Some(Status::ServiceError), detail);
+        recorder.store_span(open);
+    };
+    let allocated = allocation_counter::measure(|| {
+        fail("a.B/rare", "the checksum is wrong".to_owned());
+        for number in 0..20_000 {
+            let letters = format!("{number}").replace(|_| true, "x") + &"y".repeat(number % 997);
+            fail("a.B/c", letters);
+            recorder.store_span(call(&recorder, None, Vec::new()));
+        }
+    });
+    assert!(allocated.bytes_max <= 2 * POOL_BYTES_MAX as u64, "{allocated:?}");
+    let rare = TraceFilter { text: Some("CHECKSUM".to_owned()), ..TraceFilter::default() };
+    assert_eq!(recorder.traces(&rare, &|_| true).len(), 1);
+}
+
+#[test]
+fn events_leave_room_for_the_failed_call_and_the_trace_counts_those_that_it_lacks() {
+    let recorder = recorder();
+    let mut root_call = call(&recorder, None, Vec::new());
+    let (position, id) = (root_call.position, root_call.position.trace.to_string());
+    for _ in 0..1000 {
+        recorder.event(position, Level::INFO, "x".repeat(1000), Vec::new());
+    }
+    root_call.span.status = Some(Status::ServiceError);
+    recorder.store_span(root_call);
+    let spans = recorder.spans(&id, &|_| true);
+    assert_eq!(spans.last().unwrap().status, "service_error");
+    let notice = spans[0].attributes[names::INCOMPLETE].to_string();
+    assert!(notice.contains(&format!("left out {} spans", 1001 - spans.len())), "{notice}");
 }

@@ -1,0 +1,153 @@
+//! Spans for failed and slow calls that were not recorded from their start.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use tokio::time::Instant;
+
+use super::{Recorder, RetainedSpan, TracePosition, bucket::Bucket, fair::Class, new_trace};
+use crate::{
+    call::{Failure, inherited},
+    telemetry::{
+        client::CallShape,
+        moment::Moment,
+        names::{self, MethodName, Status},
+        open_telemetry::{
+            KeyValue,
+            trace::{SpanId, SpanKind, TraceId},
+        },
+    },
+    time::duration::millis,
+};
+
+/// Maximum late spans per second of any class.
+const LATE_SPANS_PER_SECOND: u32 = 1000;
+/// Beyond that rate, each class gets one span in this many milliseconds, so that a rare error still passes.
+const LATE_CLASS_PERIOD_MS: u64 = 10;
+/// How many classes that limit tells apart. A collision lets a span pass.
+const LATE_CLASS_SLOTS: usize = 64;
+
+/// A call that has ended without spans.
+pub(crate) struct LateCall<'a> {
+    pub(crate) method: MethodName<'a>,
+    pub(crate) kind: SpanKind,
+    pub(crate) since: Instant,
+    pub(crate) status: Status,
+    /// The code of a service's error.
+    pub(crate) code: Option<&'a str>,
+    pub(crate) detail: &'a str,
+    /// The [late trace](inherited::late_trace) of the call's own handler.
+    pub(crate) trace: Option<u128>,
+}
+
+/// A call that the mesh has failed, and that has no spans.
+#[derive(Clone, Debug)]
+pub(crate) struct UnretainedFailure<'a> {
+    pub(crate) method: MethodName<'a>,
+    pub(crate) shape: CallShape,
+    /// Whether this node was the serving side.
+    pub(crate) is_served: bool,
+    /// `None` if the start time is not known.
+    pub(crate) since: Option<Instant>,
+    /// The other node.
+    pub(crate) peer: Option<&'a str>,
+    pub(crate) key: Option<&'a str>,
+    pub(crate) failure: &'a Failure,
+}
+
+/// Bounds the time that a flood of errors spends on spans.
+pub(super) struct LateLimit {
+    any_class: Bucket,
+    since: Instant,
+    /// Hashes of a class and the period in which it has last passed.
+    passed: [AtomicU64; LATE_CLASS_SLOTS],
+}
+
+impl Recorder {
+    /// Whether a call with this status and start deserves a [late span](Self::store_late).
+    pub(crate) fn is_notable(&self, status: Status, since: Instant) -> bool {
+        status != Status::Ok || since.elapsed() >= self.slow
+    }
+
+    /// Stores the span of a notable call, subject to a rate limit. `describe` adds its attributes.
+    #[cold]
+    pub(crate) fn store_late(&self, call: &LateCall<'_>, describe: &dyn Fn(&mut Vec<KeyValue>)) {
+        let MethodName { service, method } = call.method;
+        let class =
+            || Class::new(&[service, method, call.status.code(), call.code.unwrap_or("")], call.detail);
+        if !self.late_limit.passes(&class) {
+            return;
+        }
+        let mut attributes = vec![KeyValue::new(names::ALONE, true)];
+        attributes.extend(call.code.map(|code| KeyValue::new(names::ERROR_CODE, code.to_owned())));
+        describe(&mut attributes);
+        let is_nested = || matches!(call.kind, SpanKind::Client | SpanKind::Producer);
+        let calling_handler =
+            if is_nested() { inherited::late_trace().map(TracePosition::late) } else { None };
+        let own = call.trace.map(TracePosition::late);
+        let since = Moment::of(call.since);
+        let span = RetainedSpan {
+            id: own.map_or_else(|| self.new_span(), |own| own.span),
+            parent: calling_handler.map_or(SpanId::INVALID, |handler| handler.span),
+            name: names::method(service, method).into(),
+            kind: call.kind.clone(),
+            is_root: true,
+            is_event: false,
+            since,
+            took: Moment::now().since(since),
+            status: Some(call.status),
+            detail: call.detail.to_owned(),
+            attributes,
+        };
+        let trace = own.or(calling_handler).map_or_else(|| new_trace(&self.ids), |position| position.trace);
+        let class = self.class_of(&span);
+        // No peer has a part of this trace.
+        self.store.lock().add(trace, Some(span.bounded()), class);
+    }
+
+    /// Stores the late span of a call that the mesh has failed.
+    #[cold]
+    pub(crate) fn failed(&self, call: &UnretainedFailure<'_>) {
+        let late = LateCall {
+            method: call.method,
+            kind: call.shape.kind(call.is_served),
+            since: call.since.unwrap_or_else(Instant::now),
+            status: Status::Failed(call.failure.reason()),
+            code: None,
+            detail: call.failure.detail(),
+            trace: None,
+        };
+        self.store_late(&late, &|attributes| {
+            attributes.push(KeyValue::new(names::OUTCOME, names::outcome_code(call.failure.outcome())));
+            attributes.extend(call.peer.map(|peer| KeyValue::new(names::PEER, peer.to_owned())));
+            attributes.extend(call.key.map(|key| KeyValue::new(names::KEY, key.to_owned())));
+        });
+    }
+}
+
+// === impl TracePosition, LateLimit ===
+
+impl TracePosition {
+    /// The span that a handler with this [late trace](inherited::late_trace) gets.
+    pub(crate) fn late(trace: u128) -> Self {
+        let [span @ .., _, _, _, _, _, _, _, _] = trace.to_be_bytes();
+        Self { trace: TraceId::from(trace), span: SpanId::from_bytes(span), is_local: true }
+    }
+}
+
+impl LateLimit {
+    pub(super) fn new() -> Self {
+        let passed = [const { AtomicU64::new(0) }; LATE_CLASS_SLOTS];
+        Self { any_class: Bucket::new(LATE_SPANS_PER_SECOND), since: Instant::now(), passed }
+    }
+
+    fn passes(&self, class: &dyn Fn() -> Class) -> bool {
+        if self.any_class.take() {
+            return true;
+        }
+        let Class { group, shape } = class();
+        let hash = group ^ shape;
+        let stamp = hash.wrapping_add(millis(self.since.elapsed()) / LATE_CLASS_PERIOD_MS);
+        let [.., slot] = hash.to_be_bytes();
+        self.passed[usize::from(slot) % LATE_CLASS_SLOTS].swap(stamp, Relaxed) != stamp
+    }
+}
