@@ -137,10 +137,9 @@ fn launch_boxed(add_flags: fn(Command) -> Command, work: lifetime::Work<'_>) -> 
         Ok(parsed) => parsed,
         Err(code) => return code,
     };
-    // `OF_A_NODE` is the default log filter of a node.
-    let filter = parsed.args.log.as_deref().unwrap_or(logs::OF_A_NODE);
+    let filter = parsed.args.log.clone().unwrap_or_else(logs::of_a_node);
     let logs =
-        logs::install(filter, parsed.args.log_format, parsed.args.log_peers, BoxMakeWriter::new(io::stderr));
+        logs::install(&filter, parsed.args.log_format, parsed.args.log_peers, BoxMakeWriter::new(io::stderr));
     own_runtime::block_on(Box::pin(lifetime::run_to_exit(parsed, logs, work)))
         .unwrap_or_else(|error| problem::report(&error))
 }

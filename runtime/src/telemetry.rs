@@ -15,6 +15,8 @@ mod export;
 #[cfg(feature = "opentelemetry")]
 mod exported;
 mod logged;
+#[cfg(feature = "run")]
+pub(crate) mod logs;
 mod messaging;
 #[cfg(feature = "opentelemetry")]
 mod meter;

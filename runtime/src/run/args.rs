@@ -31,8 +31,8 @@ pub struct NodeArgs {
     /// A file with authorization rules (default: every member and client of the mesh may call everything).
     #[arg(long, value_name = "FILE", value_parser = paths::parser())]
     pub authorize: Option<PathBuf>,
-    /// What to log, for example `info` or `warn,qmesh=debug` (default: RUST_LOG, or else warnings and mesh
-    /// events).
+    /// What to log, for example `info` or `warn,qmesh=debug` (default: RUST_LOG, or else info, but only
+    /// the warnings of libraries).
     #[arg(long, value_name = "FILTER", value_parser = logs::parse_filter)]
     pub log: Option<String>,
     /// The log format.

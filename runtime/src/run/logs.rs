@@ -3,6 +3,7 @@
 use std::{
     env, fmt,
     io::{self, IsTerminal as _},
+    sync::{Arc, OnceLock},
 };
 
 use clap::ValueEnum;
@@ -12,14 +13,17 @@ use tracing::{
     level_filters::LevelFilter,
 };
 use tracing_subscriber::{
-    EnvFilter, Registry,
+    EnvFilter, Layer, Registry,
     field::VisitOutput as _,
     fmt::{
-        FmtContext, FormatEvent, FormatFields, SubscriberBuilder,
+        FmtContext, FormatEvent, FormatFields,
         format::{DefaultVisitor, Writer},
         time::FormatTime,
         writer::BoxMakeWriter,
     },
+    layer::{Context, SubscriberExt as _},
+    reload,
+    util::SubscriberInitExt as _,
 };
 
 use crate::{
@@ -31,11 +35,8 @@ use crate::{
         terminal,
         wrap::WrappedLog,
     },
+    telemetry::logs::{LIBRARIES, WORKER_TARGET},
 };
-
-/// The default log filter of a node: warnings and mesh events. The mDNS library is silenced, because mDNS is
-/// only one way to find nodes, so a network without multicast deserves no warning.
-pub const OF_A_NODE: &str = "warn,qmesh=info,mdns_sd=off";
 
 /// The log levels, from least to most verbose.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -43,11 +44,17 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// The fields of info-level events that are hidden on a terminal: they are long, or only help to debug qmesh.
 const HIDDEN_FIELDS: [&str; 3] = ["addresses", "dialled", "incarnation"];
 
+/// The layer from [`add_layer`]. Unlike a reloadable layer, it takes no lock when a span is entered.
+static ADDED_LAYER: OnceLock<BoxedLayer> = OnceLock::new();
+
 /// The log of this process, whose filter can be replaced.
 #[derive(Clone)]
-pub struct Logs(Option<std::sync::Arc<SetFilter>>);
+pub struct Logs(Option<Arc<SetFilter>>);
 
 type SetFilter = dyn Fn(EnvFilter) -> bool + Send + Sync;
+
+/// A layer of the process's subscriber.
+pub type BoxedLayer = Box<dyn Layer<Registry> + Send + Sync>;
 
 /// The log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -58,6 +65,12 @@ pub enum LogFormat {
     /// One JSON object per line.
     Json,
 }
+
+/// Forwards events to [`ADDED_LAYER`].
+struct AddedLayer;
+
+/// Omits the records of workers, which print them themselves, unless the filter has a debug level.
+struct WithoutWorkers<E>(E);
 
 /// Prefixes each line with the time of day.
 struct TimeOfDay;
@@ -70,6 +83,13 @@ struct BriefFormat<E> {
     is_terminal: bool,
     /// The setting `log_peers`.
     logs_peers: bool,
+}
+
+/// The default log filter of a node: the level `info`, but only the warnings of libraries. The mDNS library is
+/// silenced, because mDNS is only one way to find nodes, so a network without multicast deserves no warning.
+#[must_use]
+pub fn of_a_node() -> String {
+    format!("info,{}=warn,mdns_sd=off", LIBRARIES.join("=warn,"))
 }
 
 /// The filter in `RUST_LOG`. Other programs also read that variable, so an empty or invalid value counts as
@@ -89,40 +109,31 @@ pub fn install(filter: &str, format: LogFormat, logs_peers: bool, writer: BoxMak
     } else {
         writer
     };
-    let log = tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new(OF_A_NODE)))
-        .with_writer(writer)
-        // Turn off the subscriber's own error reports. It would write them to standard error too, and panic
-        // if that fails.
-        .log_internal_errors(false);
-    match format {
+    // Turn off the layer's own error reports. It would write them to standard error too, and panic if that
+    // fails.
+    let printer = tracing_subscriber::fmt::layer().with_writer(writer).log_internal_errors(false);
+    let printer: BoxedLayer = match format {
         LogFormat::Text => {
-            let log = log.compact().with_ansi(terminal::has_colours(&io::stderr())).with_target(false);
-            install_subscriber(log.with_timer(TimeOfDay).map_event_format(|full| BriefFormat {
-                full,
-                is_terminal,
-                logs_peers,
-            }))
+            let text = printer.compact().with_ansi(terminal::has_colours(&io::stderr())).with_target(false);
+            let brief = |full| WithoutWorkers(BriefFormat { full, is_terminal, logs_peers });
+            text.with_timer(TimeOfDay).map_event_format(brief).boxed()
         }
-        LogFormat::Json => install_subscriber(log.json().with_ansi(false)),
-    }
-}
-
-fn install_subscriber<N, E>(log: SubscriberBuilder<N, E, EnvFilter, BoxMakeWriter>) -> Logs
-where
-    N: for<'a> FormatFields<'a> + Send + Sync + 'static,
-    E: FormatEvent<Registry, N> + Send + Sync + 'static,
-{
-    let log = log.with_filter_reloading();
-    let handle = log.reload_handle();
-    let is_installed = log.try_init().is_ok();
+        LogFormat::Json => printer.json().with_ansi(false).map_event_format(WithoutWorkers).boxed(),
+    };
+    let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new(of_a_node()));
+    let (filter, handle) = reload::Layer::new(filter);
+    let layers = printer.and_then(AddedLayer);
+    let is_installed = tracing_subscriber::registry().with(layers).with(filter).try_init().is_ok();
     if is_installed {
         LogSpan::allow_sharing();
     }
-    Logs(is_installed.then(|| {
-        let set = move |filter| handle.reload(filter).is_ok();
-        std::sync::Arc::new(set) as std::sync::Arc<SetFilter>
-    }))
+    Logs(is_installed.then(|| Arc::new(move |filter| handle.reload(filter).is_ok()) as Arc<SetFilter>))
+}
+
+/// Passes each event that the filter enables to `layer` too, from now on. Only the first call has an effect.
+/// The layer is not told of spans.
+pub fn add_layer(layer: BoxedLayer) {
+    ADDED_LAYER.get_or_init(|| layer);
 }
 
 /// Parses a log filter: a level, or levels per target.
@@ -166,6 +177,36 @@ impl Logs {
 }
 
 impl_debug!(Logs, it => it.0.is_some());
+
+// === impl AddedLayer ===
+
+impl Layer<Registry> for AddedLayer {
+    fn on_event(&self, event: &Event<'_>, context: Context<'_, Registry>) {
+        if let Some(layer) = ADDED_LAYER.get() {
+            layer.on_event(event, context);
+        }
+    }
+}
+
+// === impl WithoutWorkers ===
+
+impl<N, E> FormatEvent<Registry, N> for WithoutWorkers<E>
+where
+    N: for<'a> FormatFields<'a> + 'static,
+    E: FormatEvent<Registry, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, Registry, N>,
+        writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        if event.metadata().target() == WORKER_TARGET && LevelFilter::current() < LevelFilter::DEBUG {
+            return Ok(());
+        }
+        self.0.format_event(context, writer, event)
+    }
+}
 
 // === impl BriefFormat ===
 
@@ -217,6 +258,18 @@ impl FormatTime for TimeOfDay {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_filter_enables_the_program_and_only_the_warnings_of_libraries() {
+        let filter: tracing_subscriber::filter::Targets = of_a_node().parse().unwrap();
+        for target in ["shop::cart", "tower_defense", "qmesh::event", WORKER_TARGET] {
+            assert!(filter.would_enable(target, &Level::INFO), "{target}");
+        }
+        for target in ["ractor::actor", "tower::buffer", "chitchat"] {
+            assert!(!filter.would_enable(target, &Level::INFO) && filter.would_enable(target, &Level::WARN));
+        }
+        assert!(!filter.would_enable("mdns_sd", &Level::ERROR) && parse_filter(&of_a_node()).is_ok());
+    }
 
     #[test]
     fn a_mistyped_level_does_not_silence_the_log() {

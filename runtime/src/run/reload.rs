@@ -8,7 +8,7 @@ use crate::{
     handle::Node,
     run::{
         args::NodeArgs,
-        logs::{Logs, OF_A_NODE},
+        logs::{self, Logs},
         problem::ProgramError,
         rules, secrets,
         service_manager::{self, State},
@@ -75,8 +75,7 @@ impl Reloader {
             let value = value.as_deref().unwrap_or("its default");
             changes.extend(match key {
                 "authorize" => None,
-                // `OF_A_NODE` is the default log filter of a node.
-                "log" if self.logs.set(args.log.as_deref().unwrap_or(OF_A_NODE)) => {
+                "log" if self.logs.set(&args.log.clone().unwrap_or_else(logs::of_a_node)) => {
                     Some(format!("the log shows {value} now"))
                 }
                 _ => Some(format!("{key} is {value} in the settings; restart the program to apply it")),

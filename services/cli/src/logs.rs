@@ -1,7 +1,7 @@
 //! Writes the log of the command line to standard error.
 
 use qmesh::__cli::{
-    logs::{self, OF_A_NODE},
+    logs,
     settings::{Origin, Settings},
 };
 use qmesh_demo::AboveBars;
@@ -10,7 +10,7 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use crate::{args::Args, buffered_log::BufferedLog, process::Log};
 
 /// Installs the logger. The filter comes from `RUST_LOG` or the settings of `qmesh serve`. The default is
-/// warnings, plus mesh events for commands that run a node. With `-o json` the log is JSON, unless
+/// warnings, or `info` for commands that run a node. With `-o json` the log is JSON, unless
 /// `log_format` is set.
 pub(crate) fn install(args: &Args, settings: Option<&Settings>) -> Log {
     let command = &args.command;
@@ -18,13 +18,12 @@ pub(crate) fn install(args: &Args, settings: Option<&Settings>) -> Log {
     let format = chosen_format.unwrap_or_else(|| args.output.into());
     let buffer = BufferedLog::of(command.runs_a_node());
     let bars = command.bars();
-    // `OF_A_NODE` is the default log filter of a node.
     let default = if command.runs_a_node() {
-        OF_A_NODE
+        logs::of_a_node()
     } else if bars.is_some() {
-        qmesh_demo::LOG_FILTER
+        qmesh_demo::LOG_FILTER.to_owned()
     } else {
-        "warn,mdns_sd=off"
+        "warn,mdns_sd=off".to_owned()
     };
     let filter = command.log_filter().map(str::to_owned).or_else(logs::filter_from_env);
     let writer = bars.map_or_else(
@@ -34,7 +33,7 @@ pub(crate) fn install(args: &Args, settings: Option<&Settings>) -> Log {
         },
         |bars| BoxMakeWriter::new(move || AboveBars(bars.clone())),
     );
-    let filter = logs::install(filter.as_deref().unwrap_or(default), format, command.logs_peers(), writer);
+    let filter = logs::install(&filter.unwrap_or(default), format, command.logs_peers(), writer);
     qmesh_terminal::exit::report_panics(format);
     Log { filter, buffer }
 }
