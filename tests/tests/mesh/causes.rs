@@ -2,7 +2,7 @@
 
 use futures_util::{FutureExt as _, future::join_all};
 use qmesh::{
-    Code, Config, Context, Decision, Node, SpanInfo, Status, TraceFilter,
+    Code, Config, Context, Decision, Node, ServiceClient as _, SpanInfo, Status, TraceFilter,
     diagnostics::{TraceInfo, TraceRow, Waterfall},
 };
 use qmesh_tests::{
