@@ -12,7 +12,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.qmesh_service }} has no instance in use. Start or undrain one."
-      # A service's own errors and the mistakes of callers do not count.
+      # Only the failures of the mesh count, without the mistakes of callers. The next alert covers a service's own errors.
       - alert: QmeshCallsFail
         expr: |
           sum by (rpc_method) (rate(rpc_client_call_duration_seconds_count{rpc_response_status_code!~"ok|service_error|cancelled|refused|bad_arguments"}[5m]))
@@ -20,7 +20,19 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "Over 5% of the calls of {{ $labels.rpc_method }} fail. Run `qmesh doctor`."
+          summary: "The mesh fails over 5% of the calls of {{ $labels.rpc_method }}. Run `qmesh doctor`."
+      - alert: QmeshAllCallsFail
+        expr: group by (qmesh_node) (qmesh_findings{qmesh_kind="all_calls_fail"} > 0)
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "A service on {{ $labels.qmesh_node }} fails every call. Run `qmesh doctor`."
+      # The other nodes report it, each for a minute after a death. A supervisor may wait for minutes between restarts.
+      - alert: QmeshCrashLoop
+        expr: group(max_over_time(qmesh_findings{qmesh_kind="crash_loop"}[10m]) > 0)
+        labels: { severity: critical }
+        annotations:
+          summary: "A node keeps dying. Run `qmesh history`."
       - alert: QmeshNodeLockedOut
         expr: qmesh_node_locked_out_ratio == 1
         for: 1m
@@ -51,6 +63,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The queue of {{ $labels.qmesh_service }} on {{ $labels.qmesh_node }} is nearly full. Run `qmesh top`."
+      - alert: QmeshBacklogGrows
+        expr: group by (qmesh_node) (qmesh_findings{qmesh_kind="growing_backlog"} > 0)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "A mailbox on {{ $labels.qmesh_node }} keeps growing. Run `qmesh doctor`."
+      - alert: QmeshHotKey
+        expr: group by (qmesh_node) (qmesh_findings{qmesh_kind="hot_key"} > 0)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Calls queue up at one entity on {{ $labels.qmesh_node }}. Run `qmesh doctor`."
       - alert: QmeshPolicyDiffers
         expr: qmesh_policy_number < scalar(max(qmesh_policy_number))
         for: 2m

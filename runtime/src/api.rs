@@ -87,12 +87,13 @@ pub mod diagnostics {
             Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, RefusedInfo, ServiceInfo,
             ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow,
             Traffic, UnreachableInfo, UnsavedEntities, Waiting, Warning, Waterfall, WaterfallRow, deadlocks,
-            foldable_actors, foldable_services, rates,
+            foldable_actors, foldable_services, history, rates,
         },
         supervisor::{ActorInfo, ActorState},
         telemetry::{
             Sampling,
             counters::{Counts, OneWayCounts},
+            history::Backlog,
         },
     };
 }

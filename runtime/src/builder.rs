@@ -433,6 +433,7 @@ impl NodeBuilder {
         // Fetch the list of dead nodes from the first peers, in the background.
         crate::control::dead_nodes::fetch(&inner);
         crate::control::kept_traces::announce(&inner);
+        crate::control::history::keep(&inner);
         publish_addresses(&inner, initial_addresses).await?;
         Ok(node)
     }

@@ -12,6 +12,7 @@
 pub(crate) mod balance;
 mod call;
 mod context;
+mod counting;
 mod deferred;
 mod dynamic;
 mod each;

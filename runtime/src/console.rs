@@ -9,6 +9,7 @@
 mod answers;
 mod findings;
 mod guard;
+mod history;
 mod pages;
 mod rates;
 mod server;

@@ -8,6 +8,7 @@ mod deadlocks;
 mod ended;
 pub(crate) mod expiry;
 pub(crate) mod findings;
+pub mod history;
 pub(crate) mod inspected;
 mod instances;
 mod internal;

@@ -9,6 +9,7 @@ mod batch;
 mod blocking;
 mod context;
 pub(crate) mod contract;
+mod counting;
 mod deadlocks;
 mod dependencies;
 mod endpoint;

@@ -14,6 +14,7 @@ pub(crate) mod counters;
 mod export;
 #[cfg(feature = "opentelemetry")]
 mod exported;
+pub(crate) mod history;
 mod logged;
 #[cfg(feature = "run")]
 pub(crate) mod logs;

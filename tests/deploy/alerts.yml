@@ -30,7 +30,7 @@ tests:
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: critical, rpc_method: s/bad }
-            exp_annotations: { summary: "Over 5% of the calls of s/bad fail. Run `qmesh doctor`." }
+            exp_annotations: { summary: "The mesh fails over 5% of the calls of s/bad. Run `qmesh doctor`." }
   - interval: 1m
     input_series:
       - { series: 'qmesh_node_locked_out_ratio{qmesh_node="a"}', values: 1 1 }
@@ -176,3 +176,52 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, qmesh_node: a, qmesh_service: s }
             exp_annotations: { summary: "The store of s fails on a. Run `qmesh doctor`." }
+  - interval: 1m
+    input_series:
+      - { series: 'qmesh_findings{qmesh_node="a",qmesh_kind="all_calls_fail"}', values: 1 2 1 }
+      - { series: 'qmesh_findings{qmesh_node="b",qmesh_kind="all_calls_fail"}', values: 1 0 1 }
+      - { series: 'qmesh_findings{qmesh_node="b",qmesh_kind="crash_loop"}', values: 1 1 1 }
+    alert_rule_test:
+      - { alertname: QmeshAllCallsFail, eval_time: 1m }
+      - alertname: QmeshAllCallsFail
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, qmesh_node: a }
+            exp_annotations: { summary: "A service on a fails every call. Run `qmesh doctor`." }
+  - interval: 1m
+    input_series:
+      - { series: 'qmesh_findings{qmesh_node="a",qmesh_kind="growing_backlog"}', values: 1 2 1 }
+      - { series: 'qmesh_findings{qmesh_node="b",qmesh_kind="growing_backlog"}', values: 1 0 1 }
+      - { series: 'qmesh_findings{qmesh_node="b",qmesh_kind="crash_loop"}', values: 1 1 1 }
+    alert_rule_test:
+      - { alertname: QmeshBacklogGrows, eval_time: 1m }
+      - alertname: QmeshBacklogGrows
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, qmesh_node: a }
+            exp_annotations: { summary: "A mailbox on a keeps growing. Run `qmesh doctor`." }
+  - interval: 1m
+    input_series:
+      - { series: 'qmesh_findings{qmesh_node="a",qmesh_kind="hot_key"}', values: 1 2 1 }
+      - { series: 'qmesh_findings{qmesh_node="b",qmesh_kind="hot_key"}', values: 1 0 1 }
+      - { series: 'qmesh_findings{qmesh_node="b",qmesh_kind="crash_loop"}', values: 1 1 1 }
+    alert_rule_test:
+      - { alertname: QmeshHotKey, eval_time: 1m }
+      - alertname: QmeshHotKey
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: warning, qmesh_node: a }
+            exp_annotations: { summary: "Calls queue up at one entity on a. Run `qmesh doctor`." }
+  - interval: 1m
+    input_series:
+      - { series: 'qmesh_findings{qmesh_node="a",qmesh_kind="crash_loop"}', values: 0 1 0+0x12 }
+      - { series: 'qmesh_findings{qmesh_node="b",qmesh_kind="crash_loop"}', values: 0 1 0+0x12 }
+      - { series: 'qmesh_findings{qmesh_node="b",qmesh_kind="hot_key"}', values: 1+0x14 }
+    alert_rule_test:
+      - { alertname: QmeshCrashLoop, eval_time: 0m }
+      - alertname: QmeshCrashLoop
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations: { summary: "A node keeps dying. Run `qmesh history`." }
+      - { alertname: QmeshCrashLoop, eval_time: 12m }

@@ -143,6 +143,10 @@ SERVICE: dict[str, list[Series]] = {
 ALERTS: dict[str, list[Series]] = {
     "QmeshNoInstanceInUse": [{"test.Lost": ONE}],
     "QmeshCallsFail": [{WHO: ONE}],
+    "QmeshAllCallsFail": [{}],
+    "QmeshCrashLoop": [{}],
+    "QmeshBacklogGrows": [{}],
+    "QmeshHotKey": [{}],
     "QmeshNodeLockedOut": [{"lost": ONE}],
     "QmeshPolicyForgotten": [{}],
     "QmeshNodeDown": [{"": ZERO}],

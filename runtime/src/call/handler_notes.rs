@@ -5,7 +5,7 @@
 
 use std::cell::RefCell;
 
-use crate::call::inherited;
+use crate::{call::inherited, contract::Code};
 
 /// Maximum attributes of a call. Further ones are dropped.
 const HANDLER_ATTRIBUTES_MAX: usize = 16;
@@ -23,6 +23,8 @@ pub(crate) struct HandlerNotes {
     pub(crate) text: String,
     /// Whether the call counts as a service error, although it may have returned a value.
     pub(crate) is_error: bool,
+    /// Whether the code blames the request rather than the service, as `NotFound` does.
+    pub(crate) blames_request: bool,
     pub(crate) attributes: Vec<(&'static str, AttributeValue)>,
 }
 
@@ -48,8 +50,14 @@ pub(crate) fn add(notes: HandlerNotes) {
 }
 
 /// Notes why the handler that is being polled has failed.
-pub(crate) fn add_cause(code: Option<String>, text: String) {
-    add(HandlerNotes { code, text, ..HandlerNotes::default() });
+pub(crate) fn add_cause(code: Option<Code>, text: String) {
+    let blames_request = code.is_some_and(|code| !code.is_server_fault());
+    add(HandlerNotes {
+        code: code.map(|code| code.to_string()),
+        text,
+        blames_request,
+        ..HandlerNotes::default()
+    });
 }
 
 /// Takes the notes that a handler has added in the poll that has just ended.
@@ -64,6 +72,7 @@ impl HandlerNotes {
     pub(super) fn merge(&mut self, later: Self) {
         if later.is_error || (!self.is_error && (later.code.is_some() || !later.text.is_empty())) {
             (self.code, self.text, self.is_error) = (later.code, later.text, later.is_error);
+            self.blames_request = later.blames_request;
         }
         self.attributes.extend(later.attributes);
         self.attributes.truncate(HANDLER_ATTRIBUTES_MAX);

@@ -286,6 +286,15 @@ impl Inherited {
         self.observer = observer;
     }
 
+    /// Removes the observer, so that another can wrap it.
+    pub(crate) fn take_observer(&mut self) -> Option<Box<dyn Observer>> {
+        self.observer.take()
+    }
+
+    pub(crate) fn set_observer(&mut self, observer: Box<dyn Observer>) {
+        (self.observer, self.current.is_observed) = (Some(observer), true);
+    }
+
     #[inline]
     pub(crate) fn observes_one_call(&self) -> bool {
         self.observer.as_ref().is_some_and(|observer| !observer.is_reusable())
@@ -312,6 +321,14 @@ impl Inherited {
     #[inline]
     pub(crate) const fn may_be_notable(&self) -> bool {
         self.current.may_be_notable
+    }
+
+    /// The method and the notes of a finished handler whose call has failed.
+    pub(crate) fn failure(&self) -> Option<(&'static Method, Option<&HandlerNotes>)> {
+        let notes = self.notes.as_deref();
+        let has_failed = matches!(self.current.ended, HandlerEnd::ServiceError | HandlerEnd::Failed(_))
+            || notes.is_some_and(|notes| notes.is_error);
+        Some((self.current.handler.filter(|_| has_failed)?.method, notes))
     }
 
     /// How the handler has finished, unless its call has spans.

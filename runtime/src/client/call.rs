@@ -282,6 +282,7 @@ where
                 this.state = State::failed(failure);
             } else {
                 this.invocation.record(arguments);
+                this.invocation.count();
             }
         }
         let answer = ready!(this.poll_answer(cx));

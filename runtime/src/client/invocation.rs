@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Method, Reason},
-    client::{CallOptions, Client},
+    client::{CallOptions, Client, counting::TypedMethod},
     layer::{CallFacts, LayeredAnswer, Responding, Response},
     service::Contract,
     telemetry::{
@@ -86,6 +86,23 @@ impl<C: Contract> Invocation<C> {
         }
     }
 
+    /// Counts a call for the node's history. Must follow [`record`](Self::record).
+    #[inline]
+    pub(crate) fn count(&mut self) {
+        if !self.is_below_layers && !self.client.route().history.skips(self.method) {
+            self.sample();
+        }
+    }
+
+    #[cold]
+    fn sample(&mut self) {
+        let method = TypedMethod { contract: C::NAME, number: self.method };
+        RecordedCall::add_sample(
+            &mut self.recorded.0,
+            self.client.route().sample(self.client.node(), method),
+        );
+    }
+
     /// Like [`record`](Self::record), for an invocation whose caller has set the trace explicitly.
     #[cold]
     fn record_in_explicit_trace(&mut self, arguments: &dyn Serialize) {
@@ -154,6 +171,9 @@ impl<C: Contract> Invocation<C> {
         answer: Result<Result<T, E>, Failure>,
     ) -> Result<Result<T, E>, Failure> {
         let recorded = self.recorded.0.take();
+        if !matches!(answer, Ok(Ok(_))) {
+            self.count_failure();
+        }
         let (failed_calls, service) =
             (&self.client.node().diagnostics().failed_calls, self.client.service_name());
         match &answer {
@@ -176,6 +196,14 @@ impl<C: Contract> Invocation<C> {
             let failure = failure.of(self.client.service_name(), self.method_name()).made_by(caller);
             failure.traced(self.options.trace().id())
         })
+    }
+
+    #[cold]
+    fn count_failure(&self) {
+        if let Some(Method { one_way, .. }) = C::METHODS.get(self.method).filter(|_| !self.is_below_layers) {
+            let method = TypedMethod { contract: C::NAME, number: self.method };
+            self.client.route().count_failure(self.client.node(), method, *one_way);
+        }
     }
 
     /// Reports a failure to telemetry, which creates a span for it, unless the invocation already has a span.

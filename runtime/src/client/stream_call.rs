@@ -257,6 +257,7 @@ where
             && let State::New(request) = std::mem::replace(&mut this.state, State::Done)
         {
             this.invocation.record(&request.arguments);
+            this.invocation.count();
             this.invocation.started_at = Some(Instant::now());
             this.state = State::Started(this.start(request));
         }

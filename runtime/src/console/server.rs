@@ -149,6 +149,10 @@ impl Server {
             "/api/inspected" => self.node_executor.within(Box::pin(answers::inspected(&node))).await,
             "/api/rates" => self.node_executor.within(Box::pin(self.rates.now(&node))).await.into(),
             "/api/findings" => self.node_executor.within(Box::pin(self.findings.now(&node))).await.into(),
+            "/api/history" => {
+                let range = serde_json::from_slice(&body).map_err(|_no_range| INVALID_QUERY)?;
+                self.node_executor.within(Box::pin(super::history::json(&node, range))).await.into()
+            }
             "/api/trace" => {
                 let id = serde_json::from_slice(&body).map_err(|_no_id| INVALID_QUERY)?;
                 self.node_executor.within(Box::pin(answers::waterfalls(&node, id))).await

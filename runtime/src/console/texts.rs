@@ -51,7 +51,7 @@ fn text(name: &str, value: &Value) -> Option<TextField> {
     let duration = |unit: fn(u64) -> Duration| Some(HumanDuration(unit(value.as_u64()?)).to_string());
     let (stem, text) = match (name, name.rsplit_once('_')) {
         // A timestamp, not a duration.
-        (_, Some(("unix", _))) => return None,
+        (_, Some((stem, _))) if stem.ends_with("unix") => return None,
         (_, Some((stem, "us"))) => (stem, duration(Duration::from_micros)?),
         (_, Some((stem, "ms"))) => (stem, duration(Duration::from_millis)?),
         // `serves` and `makes` are the rates of a node's incoming and outgoing calls.

@@ -7,7 +7,7 @@ use qmesh_transport::Address;
 
 use crate::{
     collections::CollectByInsert,
-    control::{policy, traffic},
+    control::{history, policy, traffic},
     events,
     node::{
         NodeInner,
@@ -109,6 +109,7 @@ impl NodeInner {
             lockout: self.lockout_warning(),
             dropped_packets: self.dropped_packets_warning(),
             panics: self.panic_warnings(),
+            findings: history::findings(self),
         }
     }
 

@@ -1,14 +1,15 @@
-//! The metrics of the traffic policy on one node: versions, canaries, drains and injected faults.
+//! The metrics of the traffic policy on one node (versions, canaries, drains and injected faults), and of its history.
 
 use crate::{
     client::balance::Placement,
-    control::canaries,
+    control::{canaries, history},
     node::{
         NodeInner,
         metrics::{Observed, observed, per_service, unlabelled},
     },
     report::policy::CanaryStatus,
     telemetry::{
+        history::KINDS,
         names,
         observe::{
             MetricKind::{Gauge, Ratio},
@@ -44,7 +45,14 @@ pub(crate) const OBSERVED: &[Observed] = &[
     observed("qmesh.canary.share", "1", Ratio, "A canary's share of the calls.", |node| {
         per_canary(node, share)
     }),
+    observed("qmesh.findings", "{finding}", Gauge, "Lasting problems that the node sees, by kind.", findings),
 ];
+
+fn findings(node: &NodeInner) -> Vec<Reading> {
+    let found = history::findings(node);
+    let count = |kind| found.iter().filter(|finding| finding.kind == kind).count() as u64;
+    KINDS.map(|kind| Reading::labelled(count(kind), "qmesh.kind", kind)).into()
+}
 
 fn in_use(node: &NodeInner) -> Vec<Reading> {
     let (snapshot, in_force) = (node.snapshot(), node.policy());

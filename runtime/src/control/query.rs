@@ -16,6 +16,7 @@ use crate::{
     report::{
         About, CertificateReport, Inspected, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery,
         TraceFilter, TraceInfo, Traffic,
+        history::{HistoryQuery, NodeHistory},
         policy::{NodeStatus, PolicyStatus},
     },
     supervisor::ActorInfo,
@@ -83,6 +84,8 @@ pub(crate) enum Query {
     Inspected,
     Traffic,
     Tap(TapQuery),
+    /// Returns the node's part of the last hour.
+    History(HistoryQuery),
     /// Long-polls for the end of a service's run.
     Life(LifeQuery),
     /// Long-polls for a new revision of a service.
@@ -293,6 +296,7 @@ pub(crate) enum Answer {
     Inspected(Vec<Inspected>),
     Traffic(Traffic),
     Tapped(Tap),
+    History(Box<NodeHistory>),
     Life(RunState),
     Description(Box<Description>),
     Revision(u64),

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::{
     call::{Failure, Reason},
     control::{
-        canaries, certificates, life, policy, probe,
+        canaries, certificates, history, life, policy, probe,
         query::{Answer, Query},
         revision, traffic,
     },
@@ -56,6 +56,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
         Query::Tree => Answer::Tree(node.actor_infos()),
         Query::Traffic => Answer::Traffic(traffic::traffic(node)),
         Query::Tap(request) => traffic::tap(node, &request).await.map_or_else(Answer::Failed, Answer::Tapped),
+        Query::History(query) => Answer::History(Box::new(history::of_node(node, &query))),
         Query::About => Answer::About(Box::new(node.about())),
         Query::Probe => Answer::About(Box::new(probe::about(node).await)),
         Query::Dead => Answer::Dead(node.dead_nodes()),

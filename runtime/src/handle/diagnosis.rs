@@ -1,13 +1,16 @@
-//! The API equivalent of `qmesh doctor`.
+//! The API equivalents of `qmesh doctor` and `qmesh history`.
 
 use crate::{
     control::{
-        diagnosis,
+        diagnosis, history,
         query::{Answer, Query},
         questions,
     },
     handle::Node,
-    report::Diagnosis,
+    report::{
+        Diagnosis,
+        history::{History, HistoryRequest},
+    },
 };
 
 impl Node {
@@ -17,6 +20,11 @@ impl Node {
     /// seconds and reports the findings that persist. An unresponsive node adds two seconds to each round.
     pub async fn diagnose(&self) -> Diagnosis {
         diagnosis::through(self.inner(), self.inner().as_caller()).await
+    }
+
+    /// Returns the last hour of the mesh, like `qmesh history`. Queries all nodes.
+    pub async fn history(&self, request: &HistoryRequest) -> History {
+        history::of_mesh(self.inner(), request).await
     }
 
     /// Removes the named dead node from every reachable node's list of dead nodes, so that it is no longer

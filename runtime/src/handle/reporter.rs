@@ -9,6 +9,7 @@ use crate::{
         diagnostics::{budget_alarm::BudgetAlarm, reloads::ReloadCheck},
     },
     report::Warning,
+    telemetry::history::Backlog,
 };
 
 /// Reports problems of a node. See [`NodeRef::diagnostics`].
@@ -38,6 +39,13 @@ impl Reporter<'_> {
     /// report, must be quick, and must not hold a `NodeRef`. Every member can read the warnings.
     pub fn add_check(&self, check: impl Fn() -> Vec<Warning> + Send + Sync + 'static) {
         self.0.diagnostics().warnings.register(Arc::new(check));
+    }
+
+    /// Adds queues of your own to the node's [history](crate::Node::history), and makes `qmesh doctor` report
+    /// those that keep growing. `read` is called every two seconds until the node stops, must be quick, and must not
+    /// hold a `NodeRef`. Only its 16 deepest backlogs count. Every member can read their names.
+    pub fn add_backlogs(&self, read: impl Fn() -> Vec<Backlog> + Send + Sync + 'static) {
+        self.0.history().add_source(Arc::new(read));
     }
 
     /// Returns the handle through which a memory budget reports its rejections to `qmesh doctor`. Unlike a

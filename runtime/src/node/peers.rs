@@ -264,6 +264,7 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
 /// Applies a change of the directory.
 fn apply_change(node: &Arc<NodeInner>, change: Change) {
     node.track_deaths(&change);
+    node.history().mark_change(&change, node.incarnation());
     node.remember_peer(&change);
     match change {
         Change::Joined(record) => {

@@ -31,7 +31,7 @@ use crate::{
     },
     supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec, Tree},
     task::Shards,
-    telemetry::{Telemetry, counters::Counters},
+    telemetry::{Telemetry, counters::Counters, history::History},
 };
 
 /// The services of a node.
@@ -422,6 +422,10 @@ impl Host for NodeInner {
 
     fn limiter(&self, limit: Limit) -> Limiter {
         self.limiters.get(limit)
+    }
+
+    fn history(&self) -> &History {
+        Self::history(self)
     }
 
     fn counters(&self) -> &Counters {

@@ -45,7 +45,7 @@ use crate::{
     },
     supervisor::{SupervisorRef, Tree},
     task::{AwaitedTasks, ChangeSubscription, Changes, Process, Shards, Tasks},
-    telemetry::{Telemetry, counters::Counters},
+    telemetry::{Telemetry, counters::Counters, history::History},
     time::WallClock,
     wire::rank::LostDials,
 };
@@ -146,6 +146,7 @@ pub(crate) struct NodeFields {
     /// Wakes the calls that wait for a session, a service or the directory.
     pub(super) changes: Arc<Changes>,
     counters: Counters,
+    history: History,
     /// Kept here, because an exporter may read them from a thread outside the runtime.
     #[cfg(feature = "opentelemetry")]
     pub(super) runtime_metrics: tokio::runtime::RuntimeMetrics,
@@ -212,6 +213,7 @@ impl NodeInner {
         let tasks = Arc::new(Tasks::new(parts.tree.panics.recorder(parts.supervisor.path().to_owned())));
         Self::from(NodeFields {
             limiters: Limiters::new(&parts.config.limit_settings()),
+            history: History::new(parts.clock.now_ms()),
             parts,
             sockets,
             peers: Peers::default(),
@@ -321,6 +323,10 @@ impl NodeInner {
     #[inline]
     pub(crate) fn telemetry(&self) -> &Telemetry {
         &self.parts.telemetry
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        &self.history
     }
 
     pub(crate) fn counters(&self) -> &Counters {

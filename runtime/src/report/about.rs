@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::report::{
-    Ejection, FailingCalls, Inspected, NodeInfo, ServiceLoad, SessionLoad, StoreReport, UnusableStore,
-    policy::NodePolicy,
+    Ejection, FailingCalls, Finding, Inspected, NodeInfo, ServiceLoad, SessionLoad, StoreReport,
+    UnusableStore, policy::NodePolicy,
 };
 
 /// A node's status report: its own state and its view of the mesh.
@@ -154,6 +154,9 @@ pub struct About {
     /// The actors and task groups that have panicked in the last minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) panics: Vec<Warning>,
+    /// The problems that the node's history shows, and those of its exporters.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) findings: Vec<Finding>,
 }
 
 impl About {

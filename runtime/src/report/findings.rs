@@ -3,6 +3,7 @@
 mod budgets;
 mod calls;
 mod certificates;
+mod lasting;
 mod members;
 mod paths;
 mod policy;
@@ -107,6 +108,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         members::silent,
         members::alone,
         members::gone,
+        lasting::find,
         members::shut_out,
         members::refused,
         members::clocks,

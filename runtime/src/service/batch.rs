@@ -143,6 +143,7 @@ impl Batch {
         if self.may_be_observed() || !envelope.conditions.head.trace.is_undecided() {
             self.begin_observed(envelope, inherited);
         }
+        core.count_start(envelope.method_number(), &self.queued_at, inherited);
     }
 
     /// Whether telemetry may need to observe untraced calls.
@@ -179,6 +180,7 @@ impl Batch {
     /// Rejects a call of this batch with `failure`, without running it.
     #[cold]
     pub(crate) fn refuse_one(&self, envelope: Envelope, failure: Failure) {
+        self.scope.core.count_refusal(envelope.method_number(), &failure);
         if let Some(call) = self.observed(&envelope, self.scope.core.telemetry.sink.records_failures()) {
             call.refused(&failure);
         }

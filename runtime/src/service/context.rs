@@ -37,7 +37,7 @@ use crate::{
         load::Shedder,
     },
     task::{self, Tasks},
-    telemetry::{QueuedCall, ServiceTelemetry, Trace},
+    telemetry::{QueuedCall, ServiceTelemetry, Trace, history::MethodHistories},
     time::rate_limit::RateLimit,
     wire::{head::Head, unread::Unread},
 };
@@ -106,6 +106,7 @@ pub(crate) struct ServiceFields {
     /// Rate-limits the events for calls that a policy denied.
     pub(crate) refusal_log: RateLimit,
     pub(crate) telemetry: ServiceTelemetry,
+    pub(super) history: MethodHistories,
     /// `false` until the warm-up has finished.
     pub(crate) ready: AtomicBool,
     /// Whether `&self` calls always start on the actor's thread.
@@ -491,6 +492,7 @@ impl CallScope {
     /// Reports to telemetry a call that arrived at `since`, and was rejected.
     #[cold]
     pub(crate) fn observe_refusal(&self, number: usize, since: Instant, trace: &Trace, failure: &Failure) {
+        self.core.count_refusal(number, failure);
         let weight = self.core.telemetry.sink.watched().and_then(|watch| watch.sample_weight());
         if let Some(method) = self.core.methods.get(number)
             && (self.core.telemetry.sink.records_failures() || !trace.is_undecided() || weight.is_some())
@@ -576,6 +578,7 @@ impl ServiceCore {
             field_names: Arc::clone(&self.field_names),
             refusal_log: RateLimit::new(1, Duration::from_secs(1)),
             telemetry: self.telemetry.clone(),
+            history: self.history.clone(),
             ready: AtomicBool::new(true),
             is_sequential: self.is_sequential,
             sheds_concurrent_calls: self.sheds_concurrent_calls,

@@ -10,7 +10,7 @@ use crate::{
     service::{Drain, KeyHost, ServiceCore, access::authorize::Policy},
     supervisor::Tree,
     task::Shards,
-    telemetry::{Telemetry, counters::Counters},
+    telemetry::{Telemetry, counters::Counters, history::History},
 };
 
 /// The node that runs a service. The `service` module uses only this trait, so that it does not depend on
@@ -33,6 +33,7 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     fn limiter(&self, limit: Limit) -> Limiter;
     fn tree(&self) -> &Tree;
     fn counters(&self) -> &Counters;
+    fn history(&self) -> &History;
     fn telemetry(&self) -> &Telemetry;
     fn shards(&self) -> &Shards;
     fn drain(&self) -> &Arc<Drain>;

@@ -17,7 +17,7 @@ impl Context {
     /// It is for protocols whose errors are values, such as HTTP's statuses. The caller is not affected.
     pub fn trace_error(&self, code: &str, text: &str) {
         let (code, text) = (Some(code.to_owned()), text.to_owned());
-        self.add_notes(HandlerNotes { code, text, is_error: true, attributes: Vec::new() });
+        self.add_notes(HandlerNotes { code, text, is_error: true, ..HandlerNotes::default() });
     }
 
     fn add_notes(&self, notes: HandlerNotes) {

@@ -15,6 +15,7 @@ use crate::{
     contract::Code,
     telemetry::{
         Telemetry,
+        history::Sample,
         meter::CallMetrics,
         moment::Moment,
         names::{self, MethodName, Status},
@@ -33,12 +34,15 @@ use crate::{
 
 /// A traced or measured call, from its first poll to its completion. Dropping it earlier records a
 /// cancellation.
+#[derive(Default)]
 pub(crate) struct RecordedCall {
     span: Option<Box<Span>>,
     /// If the call is measured: its start time, the service's metrics, and the index of its method.
     measured: Option<(Instant, Arc<CallMetrics>, usize)>,
     /// Set while a control client is watching the node's calls.
     watched_call: Option<Arc<WatchedCall>>,
+    /// Set if the node's history measures the call.
+    sample: Option<Sample>,
 }
 
 /// The span of one attempt of a recorded call.
@@ -127,7 +131,10 @@ pub(crate) fn begin(
         (Instant::now(), Arc::clone(metrics), number)
     });
     let is_recorded = span.is_some() || measured.is_some();
-    CallTrace { trace, recorded: is_recorded.then(|| RecordedCall { span, measured, watched_call: None }) }
+    CallTrace {
+        trace,
+        recorded: is_recorded.then(|| RecordedCall { span, measured, watched_call: None, sample: None }),
+    }
 }
 
 /// Like [`begin`], for a call that this node makes on behalf of another caller. `incoming` is that caller's
@@ -234,9 +241,14 @@ impl RecordedCall {
     /// Adds live monitoring to a call, if a control client is watching.
     pub(crate) fn watched(recorded: Option<Self>, watched_call: Option<Arc<WatchedCall>>) -> Option<Self> {
         let Some(watched_call) = watched_call else { return recorded };
-        let mut recorded = recorded.unwrap_or(Self { span: None, measured: None, watched_call: None });
+        let mut recorded = recorded.unwrap_or_default();
         recorded.watched_call = Some(watched_call);
         Some(recorded)
+    }
+
+    /// Measures a call for the node's history.
+    pub(crate) fn add_sample(recorded: &mut Option<Box<Self>>, sample: Option<Sample>) {
+        recorded.get_or_insert_default().sample = sample;
     }
 
     /// Marks the call as requested by the control client `guest`.

@@ -97,6 +97,8 @@ pub(crate) enum Command {
     Tree(commands::tree::Args),
     /// Show a live dashboard of services, nodes, traffic and deadlocks.
     Top(Target),
+    /// Show the last hour: calls, errors and latency, and what went wrong.
+    History(commands::history::Args),
     /// Print calls live, with their caller, method, node, outcome and duration.
     Tap(commands::tap::Args),
     /// Show mesh events, such as nodes joining and leaving, restarts and refusals.
@@ -253,6 +255,7 @@ impl Command {
             | Self::Contract(_)
             | Self::Tree(_)
             | Self::Top(_)
+            | Self::History(_)
             | Self::Tap(_)
             | Self::Events(_)
             | Self::Doctor(_)

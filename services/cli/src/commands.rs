@@ -15,6 +15,7 @@ pub(crate) mod expose;
 pub(crate) mod forward;
 pub(crate) mod gateway;
 pub(crate) mod health;
+pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod import;
 pub(crate) mod inspect;

@@ -446,6 +446,11 @@ impl MailboxState {
         self.rows() > 0 || !self.receivers.is_empty() || Arc::strong_count(&self.handover_lock) > 1
     }
 
+    /// Whether it has any message that is not a dead letter.
+    pub(super) const fn has_messages(&self) -> bool {
+        self.live.usage.messages > 0
+    }
+
     pub(super) fn report_row(&self, now: u64) -> MailboxRow {
         let leased = self.receivers.values().filter_map(|receiving| receiving.leased.first().copied());
         let due = leased

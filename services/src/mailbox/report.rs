@@ -10,12 +10,13 @@ use std::{
 use parking_lot::Mutex;
 use qmesh::{
     HumanDuration, NodeRef, ServiceClient as _,
+    diagnostics::Backlog,
     metrics::{Metric, MetricKind, Reading},
 };
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    mailbox::{Member, instance::Instance, limits::millis, mailbox_state::Counts},
+    mailbox::{Member, SERVICE, instance::Instance, limits::millis, mailbox_state::Counts},
     overview::{REPORT_MAX, reports},
 };
 
@@ -153,8 +154,26 @@ impl Instance {
     }
 }
 
-/// Registers an instance's metrics with its node.
+/// The messages that are due and wait for a receiver, by mailbox.
+fn backlogs(instance: &Instance) -> Vec<Backlog> {
+    let now = instance.now().unix_ms;
+    let backlog = |row: MailboxRow| Backlog {
+        service: SERVICE.to_owned(),
+        depth: row.messages.saturating_sub(row.delayed + row.leased),
+        oldest: Duration::from_millis(row.oldest_ms),
+        queue: row.name,
+    };
+    instance.with(|state| {
+        let filled = state.mailboxes.values().filter(|queues| queues.has_messages());
+        filled.map(|queues| backlog(queues.report_row(now))).collect()
+    })
+}
+
+/// Registers an instance's metrics and backlogs with its node.
 pub(super) fn observe(node: &NodeRef, observed: &CurrentInstance) {
+    let current = Arc::clone(observed);
+    let read = move || current.lock().upgrade().map_or_else(Vec::new, |instance| backlogs(&instance));
+    node.diagnostics().add_backlogs(read);
     let observe = |name, unit, kind, description, read: fn(&Instance) -> Vec<Reading>| {
         let observed = Arc::clone(observed);
         let read = move || observed.lock().upgrade().map_or_else(Vec::new, |instance| read(&instance));

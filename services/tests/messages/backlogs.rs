@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use qmesh::ServiceClient as _;
+use qmesh::{ServiceClient as _, diagnostics::history::HistoryRequest};
 use qmesh_services::mailbox::{Assembler, Ending, MailboxClient, MailboxRow, Message, Receive, Settlement};
 use tokio::time::sleep;
 
@@ -100,4 +100,25 @@ async fn reports_distinguish_a_full_mailbox_from_an_instance_full_of_deduplicati
     assert!(bob.mail.overview().await.unwrap()[0].is_full_of_ids);
     sleep(window + secs(2)).await;
     bob.send(&["5"]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_growing_backlog_is_a_finding_and_stays_in_the_history() {
+    let scene = Scene::new();
+    let (post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
+    let send = async |count| try_join_all((0..count).map(|_| bob.mail.send(Message::to("bob", "job")))).await;
+    send(50).await.unwrap();
+    sleep(secs(90)).await;
+    assert_eq!(post.diagnose().await.findings, [], "one burst is no growth");
+    for _ in 0..4 {
+        send(5).await.unwrap();
+        sleep(secs(10)).await;
+    }
+    let findings = post.diagnose().await.findings;
+    assert_eq!(Vec::from_iter(findings.iter().map(|it| (it.kind, &*it.about))), [("growing_backlog", "bob")]);
+    bob.mail.purge("bob").await.unwrap();
+    sleep(secs(20)).await;
+    assert_eq!(post.diagnose().await.findings, []);
+    let incidents = post.history(&HistoryRequest::default()).await.incidents;
+    assert!(incidents[0].text.starts_with("bob had a backlog of 70 messages"), "{incidents:?}");
 }

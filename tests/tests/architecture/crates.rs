@@ -201,6 +201,8 @@ const RUNTIME: Crate = Crate {
         ("telemetry/span", "the recorder stores a span, and samples by the span's trace"),
         ("telemetry/export", "exporters are configured by variables, whose errors are export errors"),
         ("telemetry/watch", "the watch feeds flows and taps, which drop the entries that it stops tracking"),
+        ("telemetry/history", SUBMODULES),
+        ("report/history", SUBMODULES),
         ("service/endpoint", "an endpoint serves a channel, whose calls go to that endpoint"),
         ("console/guard", "the guard checks requests against the console's token"),
         (

@@ -39,6 +39,7 @@ mod events;
 mod fencing;
 mod gossip_costs;
 mod hangs;
+mod history;
 mod hostile;
 mod idle_sessions;
 mod import;

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::{
     call::Failure,
-    client::{CallOptions, Route, balance::AnswerKind, outgoing::answer},
+    client::{CallOptions, Route, balance::AnswerKind, counting::Ending, outgoing::answer},
     codec::{Codec, Json},
     node::NodeInner,
     report::inspected::{FINDINGS, INSPECT},
@@ -100,6 +100,12 @@ impl<'a> CallRecord<'a> {
         let name = names(self.route);
         let code = |error: &_| answer::untyped(self.route.spec.codec, error);
         let kind = answer.as_ref().map(|answer| answer::kind(reply(answer), code));
+        let ending = match kind {
+            Ok(AnswerKind::Value) => Ending::Value,
+            Ok(AnswerKind::Error(_)) => Ending::ServiceError,
+            Err(_) => Ending::Failure,
+        };
+        self.route.count_by_name(self.node, name, self.started_at, ending);
         match kind {
             // The tool that inspects an instance shows the failure itself. It must not outlast that as a finding.
             _ if self.route.selection.node_name().is_some() && [INSPECT, FINDINGS].contains(&name.method) => {

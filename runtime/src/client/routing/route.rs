@@ -38,7 +38,7 @@ use crate::{
     opaque::Opaque,
     policy::in_force::{Callers, InForce},
     service::Endpoint,
-    telemetry::CallMetrics,
+    telemetry::{CallMetrics, history::MethodHistories},
     wire::{
         delegated_caller,
         link::Link,
@@ -83,6 +83,7 @@ pub(crate) struct RouteFields {
     send_steering: AtomicU64,
     /// The call metrics, created at the first call.
     metrics: Arc<OnceLock<Option<Arc<CallMetrics>>>>,
+    pub(crate) history: MethodHistories,
     pub(crate) budget: Arc<RetryBudget>,
     /// Coordinates when the route's channels deliver their batches of replies ("turns").
     pub(crate) turns: Arc<RouteTurns>,
@@ -104,6 +105,7 @@ impl Route {
     pub(crate) fn new(spec: RouteSpec, budget: Arc<RetryBudget>) -> Self {
         Self::from(RouteFields {
             slots: spec.methods.iter().map(|method| MethodSlot::of(&method.name)).collect(),
+            history: MethodHistories::new(spec.methods.len()),
             spec: Arc::new(spec),
             table: ArcSwap::default(),
             tested: Mutex::default(),
@@ -132,6 +134,7 @@ impl Route {
             channels_opened: Arc::clone(&full_route.channels_opened),
             send_steering: AtomicU64::new(full_route.send_steering.load(Acquire)),
             metrics: Arc::clone(&full_route.metrics),
+            history: full_route.history.clone(),
             budget: Arc::clone(&full_route.budget),
             turns: Arc::clone(&full_route.turns),
             selection,

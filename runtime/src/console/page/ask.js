@@ -74,6 +74,16 @@ export async function rates(signal) {
 }
 
 /**
+ * Fetches the history of the mesh, or of one service.
+ * @param {{ service?: string, since_s: number, step_s: number }} range
+ * @param {AbortSignal | null} [signal]
+ * @returns {Promise<import("./histories.d.ts").History>}
+ */
+export async function history(range, signal) {
+  return (await post("/api/history", JSON.stringify(range), signal)).answer;
+}
+
+/**
  * Fetches the findings of the mesh, errors first.
  * @returns {Promise<Finding[]>}
  */

@@ -5,6 +5,7 @@ import { alarms } from "./alarms.js";
 import { cached, Figures, h, panel, s, state } from "./dom.js";
 import { count, few, orNone, pathOf, perSecond, tone } from "./format.js";
 import { Graph } from "./graph.js";
+import { LastHour } from "./incidents.js";
 import { failedText, gravest, isFailing, loadColumns } from "./loads.js";
 import { Spark } from "./spark.js";
 import { Table } from "./table.js";
@@ -29,19 +30,20 @@ export function meshPage({ traffic }) {
   const figures = new Figures(h("div", { class: "figure grow" }, spark.element, h("div", { class: "label" }, "calls per second, two minutes")));
   const graph = new Graph();
   const alarm = h("div");
+  const lastHour = new LastHour();
   const nodes = nodeTable();
   const calls = callTable();
   const sessions = sessionTable();
   /** @type {Seen} */
   const seen = new Map();
-  const element = h("div", { class: "page" }, h("h1", { class: "hidden" }, "Mesh"), alarm, figures.element,
+  const element = h("div", { class: "page" }, h("h1", { class: "hidden" }, "Mesh"), alarm, figures.element, lastHour.element,
     panel("Calls between nodes", legend(), h("div", { class: "panel-body" }, graph.element)),
     panel("Nodes", null, nodes.element),
     h("div", { class: "columns" }, panel("Calls", "as callers see them", calls.element), panel("Sessions", null, sessions.element)));
 
   /** @type {Page["refresh"]} */
   const refresh = async (signal) => {
-    const [told] = await Promise.all([get("nodes", "nodes", signal), traffic.refresh(signal)]);
+    const [told] = await Promise.all([get("nodes", "nodes", signal), traffic.refresh(signal), lastHour.refresh(signal)]);
     const all = remember(seen, told).map((node) => ({ ...node, ...served(traffic.node(node.name)) }));
     const gone = new Set(all.filter((node) => node.state === "gone").map((node) => node.name));
     const lines = traffic.sessions.filter(({ node, peer }) => !gone.has(node) && !gone.has(peer));

@@ -1,9 +1,10 @@
-// The page of a service: its methods, callers and endpoints, and a form that calls it.
+// The page of a service: its history, methods, callers and endpoints, and a form that calls it.
 
 import { get, Unanswered } from "./ask.js";
 import { CallForm } from "./call.js";
 import { cached, Figures, h, panel } from "./dom.js";
 import { orNone } from "./format.js";
+import { ServiceHistory } from "./history.js";
 import { failedText, gravest, isFailing, loadColumns } from "./loads.js";
 import { queueTable } from "./queues.js";
 import { Table } from "./table.js";
@@ -20,7 +21,8 @@ const METHODS_MS = 10_000;
  * @param {Opened} opened
  * @returns {Page}
  */
-export function servicePage({ traffic, argument: name }) {
+export function servicePage({ traffic, argument: name, refresh: refreshNow }) {
+  const history = new ServiceHistory(name, refreshNow);
   const figures = new Figures();
   const methods = methodTable();
   const callers = callerTable();
@@ -32,7 +34,7 @@ export function servicePage({ traffic, argument: name }) {
   let asked = -Infinity;
   const element = h("div", { class: "page" },
     h("div", {}, h("p", { class: "crumb" }, h("a", { href: "#/services" }, "Services"), " / service"), h("h1", {}, name)),
-    figures.element, panel("Methods", traces, methods.element),
+    figures.element, history.elements, panel("Methods", traces, methods.element),
     panel("Callers", null, callers.element), panel("Endpoints", null, queues.element),
     panel("Call", null, h("div", { class: "panel-body" }, form.element)));
 
@@ -49,7 +51,7 @@ export function servicePage({ traffic, argument: name }) {
   };
   /** @type {Page["refresh"]} */
   const refresh = async (signal) => {
-    await Promise.all([learn(signal), traffic.refresh(signal)]);
+    await Promise.all([learn(signal), traffic.refresh(signal), history.refresh(signal)]);
     const row = traffic.service(name);
     const load = traffic.known(row?.called);
     figures.show([

@@ -10,11 +10,18 @@ use crate::{
     control::{
         client::{ControlClient, ControlError, REPLY_TIMEOUT},
         diagnosis::{self, Source},
+        history,
         query::{Answer, Query},
     },
     events::Happened,
-    report::{About, CertificateReport, Diagnosis},
-    time::duration::millis,
+    report::{
+        About, CertificateReport, Diagnosis,
+        history::{History, HistoryQuery, HistoryRequest},
+    },
+    time::{
+        duration::millis,
+        wall_clock::{system_time, unix_ms},
+    },
 };
 
 /// A batch of events from one node.
@@ -35,6 +42,15 @@ impl ControlClient {
     /// [`ControlError::NoAnswer`].
     pub async fn diagnose(&mut self) -> Result<Diagnosis, ControlError> {
         diagnosis::diagnose(self).await
+    }
+
+    /// Returns the last hour of the mesh, like [`Node::history`](crate::Node::history).
+    ///
+    /// # Errors
+    /// [`ControlError::NoAnswer`].
+    pub async fn history(&mut self, request: &HistoryRequest) -> Result<History, ControlError> {
+        let query = HistoryQuery::new(request, unix_ms(system_time()));
+        Ok(history::merge(&query, self.ask_all(Query::History(query.clone())).await?))
     }
 
     /// Removes the named dead node from every node's list of dead nodes. Returns, for each node, whether it

@@ -93,18 +93,23 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
         // Consecutive one-way sends share one setup of the handler context. Sends that have not started
         // stay in the batch, so that a panic or a wait loses none of them.
         let mut run = pin!(async move {
+            let mut later_sends = 0;
             loop {
                 let handler = pin!(match turn.taken.take_entered_or_encoded::<C>() {
                     Some(call) => C::exclusive(service, context, call),
-                    None => return,
+                    None => break,
                 });
                 turn.one_way.started += u64::from(is_one_way);
                 Running { handler, turn: &mut turn }.await;
                 turn.one_way.handled = turn.one_way.started;
                 if !(can_share_context && turn.taken.enter_if_same_context(number, context)) {
-                    return;
+                    break;
                 }
+                later_sends += 1;
                 inherited::reset_budget(context.head().allowance);
+            }
+            if later_sends > 0 {
+                context.core().count_sends(number, later_sends);
             }
         });
         let result = poll_fn(|cx| poll_handler(run.as_mut(), cx, &mut inherited, context, &queued_at)).await;

@@ -31,6 +31,7 @@ pub(super) fn poll_handler(
 
 #[inline(never)]
 fn report_unrecorded(inherited: &Inherited, context: &Context, queued_at: Instant) {
+    context.core().count_end(inherited);
     if let Some(end) = inherited.unrecorded_end() {
         let mut call = context.scope.queued_call(0, end.method, &context.head().trace, queued_at, None);
         call.key = context.head().labels.key();

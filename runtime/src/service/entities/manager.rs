@@ -37,6 +37,7 @@ use crate::{
         keys::HeldKey,
     },
     task,
+    telemetry::history::KeySketch,
     time::rate_limit::RateLimit,
 };
 
@@ -80,6 +81,8 @@ pub(super) struct EntityManager {
     /// Notified when the last entity has stopped during shutdown.
     stopped: Option<oneshot::Sender<()>>,
     failure_log: RateLimit,
+    /// Counts the calls by key, unless the node records no keys.
+    busy_keys: Option<Arc<KeySketch>>,
 }
 
 impl EntityManager {
@@ -91,6 +94,7 @@ impl EntityManager {
         // Clear the activations of an earlier manager that failed.
         parts.activations.end_all(parts.core.host.latest_epoch());
         Self {
+            busy_keys: parts.core.key_sketch().filter(|_| !parts.settings.is_singleton),
             parts,
             signals,
             entities: BTreeMap::new(),
@@ -197,6 +201,9 @@ impl EntityManager {
             return self.reject(batch, envelope, &self.missing_key_failure());
         };
         let (key, waiter) = (key.text(), self.waiter_of(&envelope));
+        if let Some(busy_keys) = self.busy_keys.as_ref().filter(|busy_keys| !busy_keys.skips()) {
+            busy_keys.sample(key, self.wait_at(key, now));
+        }
         // A `stopping` hook may be saving its state, and gets few further attempts.
         if waiter.as_ref().is_none_or(|waiter| waiter.work != EntityWork::StoppingHook)
             && let Some(failure) =
@@ -240,7 +247,16 @@ impl EntityManager {
         self.parts.inbox.refusal(wait, deadline, now)
     }
 
+    /// How long the calls of an entity have been waiting for each other.
+    fn wait_at(&self, key: &str, now: Instant) -> Duration {
+        let entity = self.entities.get(key).filter(|entity| entity.inbox.waiting() > 1);
+        entity.map_or(Duration::ZERO, |entity| entity.inbox.oldest_wait(now))
+    }
+
     fn reject(&self, batch: &Batch, envelope: Envelope, failure: &Failure) {
+        if let Some((busy_keys, key)) = self.busy_keys.as_ref().zip(envelope.conditions.head.labels.key()) {
+            busy_keys.note_wait(key.text(), self.wait_at(key.text(), Instant::now()));
+        }
         self.parts.inbox.refuse(Batch::of_one(Arc::clone(&batch.scope), envelope, batch.queued_at), failure);
     }
 

@@ -119,7 +119,7 @@ fn needs_explanation(cx: &Context) -> bool {
 }
 
 fn record_error(cx: &Context, text: Option<String>, code: Option<Code>, marks: Marks) {
-    handler_notes::add_cause(code.map(|code| code.to_string()), text.clone().unwrap_or_default());
+    handler_notes::add_cause(code, text.clone().unwrap_or_default());
     uncaught::check_code(code, marks.cause(code));
     let Some(buffer) = cx.head().labels.response_metadata() else { return };
     buffer.write(|notes| {

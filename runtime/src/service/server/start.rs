@@ -27,7 +27,7 @@ use crate::{
     },
     supervisor::{Work, looper},
     task::{Executor, Tasks},
-    telemetry::ServiceTelemetry,
+    telemetry::{ServiceTelemetry, history::MethodHistories},
     time::rate_limit::RateLimit,
 };
 
@@ -116,6 +116,7 @@ impl Definition {
             host,
             refusal_log: RateLimit::new(1, REPORT_EVERY),
             telemetry: ServiceTelemetry { service, node, sink, metrics },
+            history: MethodHistories::new(self.settings.methods().len()),
             ready: AtomicBool::new(is_ready),
             blocking: Arc::new(blocking),
             calls: Tasks::new(Arc::clone(&on_panic)),

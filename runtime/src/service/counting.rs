@@ -1,0 +1,74 @@
+//! Counts the calls of a service for the node's history.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::{
+    call::{Failure, Reason, inherited::Inherited},
+    report::history::Side,
+    service::ServiceCore,
+    telemetry::{
+        MethodName,
+        history::{KeySketch, SampledHandler, Series},
+    },
+};
+
+impl ServiceCore {
+    /// Counts a call whose handler starts, and measures it if it is a sample.
+    #[inline]
+    pub(super) fn count_start(&self, method: usize, queued_at: &Instant, inherited: &mut Inherited) {
+        if !self.history.skips(method) {
+            self.sample(method, *queued_at, inherited);
+        }
+    }
+
+    #[cold]
+    fn sample(&self, method: usize, queued_at: Instant, inherited: &mut Inherited) {
+        if let Some(series) = self.history.for_sample(method, &|| self.find_series(method)) {
+            let sample = series.sample(queued_at);
+            let observer = inherited.take_observer();
+            inherited.set_observer(Box::new(SampledHandler { sample, observer }));
+        }
+    }
+
+    /// Counts the call of a finished handler, if it has failed.
+    pub(super) fn count_end(&self, inherited: &Inherited) {
+        let Some((method, notes)) = inherited.failure() else { return };
+        let number = self.methods.iter().position(|known| known.name == method.name);
+        match number.and_then(|number| self.history.get(number)) {
+            // Without notes, the node has not looked for a code.
+            Some(series) if notes.is_none_or(|notes| notes.blames_request) => series.add_failure(),
+            Some(series) => series.add_fault(),
+            None => {}
+        }
+    }
+
+    /// Counts one-way sends that have run in the context of a counted one.
+    pub(super) fn count_sends(&self, method: usize, sends: u64) {
+        if let Some(series) = self.history.get(method) {
+            series.add_calls(sends);
+        }
+    }
+
+    /// Counts a call that will not run, unless its caller has given it up.
+    #[cold]
+    pub(super) fn count_refusal(&self, method: usize, failure: &Failure) {
+        if failure.reason() != Reason::Cancelled
+            && let Some(series) = self.history.get_or_find(method, &|| self.find_series(method))
+        {
+            series.add_refusal();
+        }
+    }
+
+    /// Returns the sketch that counts the calls by key, if the node records keys.
+    pub(super) fn key_sketch(&self) -> Option<Arc<KeySketch>> {
+        self.telemetry.sink.records_causes().then(|| self.host.history().key_sketch(&self.name)).flatten()
+    }
+
+    /// All callbacks of a contract share its name.
+    fn find_series(&self, method: usize) -> Arc<Series> {
+        let service = if self.callback.is_some() { self.contract.name } else { &self.name };
+        self.host.history().series(Side::Served, MethodName { service, method: self.method_name(method) })
+    }
+}

@@ -1,0 +1,106 @@
+//! Tests of the precision and the memory of a history.
+
+use tokio::time::advance;
+
+use super::*;
+use crate::{
+    events::MeshEvent,
+    report::{Latency, history::HistoryRequest},
+};
+
+const SLOT: Duration = Duration::from_millis(SLOT_MS);
+
+fn read(history: &History, service: &str) -> NodeHistory {
+    let request =
+        HistoryRequest { service: Some(service.to_owned()), step: SLOT, ..HistoryRequest::default() };
+    let query = HistoryQuery::new(&request, 1_000 * SLOT_MS + history.now_ms());
+    history.update(Vec::new(), &EventLog::default(), 0);
+    history.read(&query, ServiceFacts { is_internal: &|_| false, shows_keys: &|_| true })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_million_calls_are_counted_exactly_and_few_are_sampled() {
+    let history = History::new(0);
+    let series = history.series(Side::Called, MethodName { service: "s", method: "m" });
+    advance(Duration::from_secs(1)).await;
+    let mut samples = 0;
+    for call in 0..1_000_000 {
+        if !series.skips() {
+            samples += 1;
+            // A periodic load, in which every 16th call is slow.
+            drop(series.sample(Instant::now() - Duration::from_millis(if call % 16 == 0 { 800 } else { 1 })));
+        }
+    }
+    let counts = read(&history, "s").calls[0].steps[0];
+    assert!((500..1000).contains(&samples), "{samples}");
+    assert_eq!(counts.calls, 1_000_000);
+    assert_eq!(
+        [counts.p50_us, counts.p99_us],
+        [1000, 800_000].map(|us| Latency::upper_us(Latency::bucket(us)))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_busy_key_is_found_among_a_million_others() {
+    let history = History::new(0);
+    let sketch = history.key_sketch("s").unwrap();
+    for call in 0..1_000_000 {
+        if !sketch.skips() {
+            sketch.sample(&if call % 10 == 0 { "busy".to_owned() } else { call.to_string() }, Duration::ZERO);
+        }
+    }
+    let busiest = read(&history, "s").keys.into_iter().max_by_key(|key| key.calls).unwrap();
+    assert_eq!(busiest.key.as_deref(), Some("busy"));
+    assert!((50_000..200_000).contains(&busiest.calls), "{busiest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn points_expire_after_an_hour_and_an_idle_node_wakes_once_per_slot() {
+    let history = History::new(0);
+    history.series(Side::Served, MethodName { service: "s", method: "m" }).add_calls(1);
+    assert!(history.next_update() < SLOT);
+    for _ in 1..SLOTS {
+        advance(SLOT).await;
+        assert_eq!(read(&history, "s").calls.len(), 1);
+    }
+    advance(SLOT).await;
+    assert_eq!(read(&history, "s").calls, []);
+    assert_eq!(history.next_update(), SLOT);
+    assert!(history.known_series(Side::Served, MethodName { service: "s", method: "m" }).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_long_names_takes_less_than_six_mebibytes() {
+    let (history, events) = (History::new(0), EventLog::default());
+    let name = |number: u32| format!("{number:<2000}");
+    let series =
+        |number| history.series(Side::Called, MethodName { service: &name(number), method: &name(number) });
+    let all: Vec<_> = (0..500).map(series).collect();
+    let sketches: Vec<_> = (0..100).filter_map(|number| history.key_sketch(&name(number))).collect();
+    let call_keys = |keys: std::ops::Range<u32>| {
+        for key in keys.map(name) {
+            sketches.iter().for_each(|sketch| sketch.sample(&key, SLOT));
+        }
+    };
+    let backlog = |number| Backlog { service: name(number), queue: name(number), depth: 1, oldest: SLOT };
+    for slot in 0..SLOTS + 10 {
+        all.iter().for_each(|series| series.add_calls(1));
+        if slot % 20 == 0 {
+            call_keys(slot..slot + 2);
+        }
+        events.emit(MeshEvent::ServiceStopped { service: name(slot), why: name(slot) });
+        advance(SLOT).await;
+        history.update((0..70).map(backlog).collect(), &events, 0);
+    }
+    call_keys(0..40);
+    for bucket in 0..200 {
+        let since = Instant::now() - Duration::from_micros(Latency::upper_us(bucket));
+        all.iter().for_each(|series| drop(series.sample(since)));
+    }
+    let State { series, backlogs, keys, marks, .. } = &*history.state.lock();
+    let sizes =
+        [series.allocations(), backlogs.allocations(), keys.allocations(), marks.allocations()].concat();
+    // An allocation has a header, an `Arc` has its counts, and both are rounded up.
+    let bytes: usize = sizes.iter().map(|size| size + 40).sum();
+    assert!((5 << 20..6 << 20).contains(&bytes), "{bytes}");
+}
