@@ -43,6 +43,10 @@ const OWNER_SWAPS_MAX: usize = 8;
 const OTHER_STORE_ADVICE: &str = "run the service only where its store is, give all nodes the same \
                                   --state-store, or give up the other store's state";
 
+/// The problem of a node that serves a store whose replacement the registry refuses.
+const DISPUTED: &str =
+    "the first host has not accepted this node's store; this node's log says how to do that";
+
 /// Guards the store of one service, across restarts of that service. Not a stable API.
 pub struct StoreGuard {
     node: Arc<NodeInner>,
@@ -234,16 +238,20 @@ impl StoreGuard {
         {
             sleep(backoff.next_delay(self.node.random().next())).await;
             if !self.node.snapshot().endpoints(registry).is_empty() {
+                // After an objection the store keeps serving, and so keeps the earlier one out.
                 let _logged = self.try_to_register(registry, id).await;
             }
         }
         pending().await
     }
 
-    /// Calls the registry once, and logs a failure or an objection.
+    /// Calls the registry once, and reports a failure or an objection.
     async fn try_to_register(&self, registry: &str, id: StoreId) -> Result<Registered, String> {
         let (service, replaces) = (&*self.service, self.owes_replacement.load(Relaxed));
         let answer = registry::register(&self.node, registry, service, id, replaces).await;
+        if let Ok(Registered { objection, .. }) = &answer {
+            self.set_problem(objection.as_ref().map(|_| DISPUTED));
+        }
         match &answer {
             Err(why) | Ok(Registered { objection: Some(why), .. }) => {
                 tracing::warn!(target: "qmesh::store", service, why, "the store was not registered");
@@ -294,7 +302,7 @@ impl StoreGuard {
         Err(StoreError::new("the store does not keep the mesh that the node records in it"))
     }
 
-    fn is_accepted(&self, id: StoreId) -> bool {
+    pub(super) fn is_accepted(&self, id: StoreId) -> bool {
         self.node.state_store().accepted.contains(&id.0)
     }
 

@@ -292,7 +292,10 @@ async fn run(
     }
     let id = id.get_or_init(|| format!("{:016x}", table.id()));
     KeyHost::wait_for_discovery(Arc::clone(node)).await;
-    if let Some(record) = &record {
+    // An accepted store must not replace one that still confirms writes.
+    if let Some(record) = &record
+        && !(guard.is_accepted(record.id) && find_conflict(service, |other| other != id).is_some())
+    {
         guard.register(record, &*table).await.map_err(unusable)?;
     }
     if let Some(conflict) = find_conflict(service, |other| other != id) {

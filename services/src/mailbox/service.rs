@@ -424,9 +424,10 @@ impl Mailbox for Handler {
                 limiter.report();
                 // The default only bounds memory: a batch of large sends on a slow link has to wait.
                 if let Some(max) = limiter.setting() {
-                    return Err(MailboxError::Full(format!(
-                        "{max} large messages are arriving; retry later"
-                    )));
+                    let full = MailboxError::Full(format!("{max} large messages are arriving; retry later"));
+                    return Err(self
+                        .rights(cx, &message.recipient, acting.clone())?
+                        .disclose_node_limit(full));
                 }
             };
             join(payload, PAYLOAD_BYTES_MAX).await

@@ -367,6 +367,10 @@ async fn slow_an_accepted_file_is_registered_when_the_first_host_returns() {
 
     let _accepted = up(&attic, &["--accept-store", &id]).await;
     cellar.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
+    let without_flag = up(&cellar, &[]).await;
+    let is_disputed = |report: &Value| report.to_string().contains("the first host has not accepted");
+    cellar.eventually_with_code(&["doctor"], is_disputed).await;
+    stop(without_flag).await;
     let _first = up(&cellar, &["--accept-store", &id]).await;
     let is_registered =
         || fs::read_to_string(cellar.path().join(".qmesh/stores.json")).unwrap().contains(&id);
