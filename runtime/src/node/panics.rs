@@ -34,7 +34,9 @@ impl NodeInner {
 
     /// Whether every member may read the keys, error texts and logs of a service, or else of the node's other work.
     pub(crate) fn shows_causes(&self, service: Option<&str>) -> bool {
-        self.config().trace_causes.unwrap_or_else(|| !self.may_refuse_members(service))
+        // Built-in services check the rights to each mailbox, map or document in their handlers.
+        let is_internal = || service.is_some_and(|service| self.serves_internal(service));
+        self.config().trace_causes.unwrap_or_else(|| !is_internal() && !self.may_refuse_members(service))
     }
 
     /// Without a service, only the rules of the node and the mesh count.

@@ -187,14 +187,16 @@ impl TraceRow {
         }
         let mut reports = reports.into_iter();
         let (mut call, others) = (reports.next()?, Vec::from_iter(reports));
-        // Only the serving node knows the text of its error.
-        let is_its_server = |other: &&TraceInfo| {
-            (&other.service, &other.method, &other.status) == (&call.service, &call.method, &call.status)
-        };
-        if let Some(server) = others.iter().filter(is_its_server).find(|other| !other.detail.is_empty())
-            && call.status == "service_error"
-        {
-            (call.detail, call.code) = (server.detail.clone(), server.code.clone().or(call.code));
+        // Only the serving node knows the text of its error, and whether the reader may see the key.
+        for server in &others {
+            if server.is_from_caller() || (&server.service, &server.method) != (&call.service, &call.method) {
+                continue;
+            }
+            call.key = call.key.or_else(|| server.key.clone());
+            if server.status == call.status && call.detail.is_empty() {
+                call.detail.clone_from(&server.detail);
+                call.code = server.code.clone().or(call.code);
+            }
         }
         Some(Self { call, nodes, others })
     }

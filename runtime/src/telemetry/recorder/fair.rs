@@ -43,6 +43,11 @@ impl Class {
         }
         class
     }
+
+    /// The same group, with a shape of its own for each class of a cause.
+    pub(crate) const fn caused_by(self, cause: Self) -> Self {
+        Self { shape: self.shape ^ cause.group ^ cause.shape.rotate_left(1), ..self }
+    }
 }
 
 /// Returns the entries to evict, so that the others take at most `budget` bytes. This sorts them all, so a store

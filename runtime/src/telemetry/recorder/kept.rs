@@ -9,7 +9,6 @@ use std::{
 use serde_json::Value as Json;
 
 use crate::{
-    call::Reason,
     collections::CollectByInsert,
     report::{SpanInfo, TraceInfo},
     telemetry::{
@@ -102,8 +101,8 @@ impl RetainedSpan {
     pub(crate) fn has_data(&self) -> bool {
         let is_served = !matches!(self.kind, SpanKind::Client | SpanKind::Producer);
         match self.status {
-            Some(Status::Failed(Reason::Panicked)) => is_served,
-            Some(Status::Failed(_)) => false,
+            // A failure with an outcome is a refusal by the node, and any other comes from the handler.
+            Some(Status::Failed(_)) => is_served && !self.has(names::OUTCOME),
             _ => true,
         }
     }

@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tokio::time::Instant;
 
-use super::{Recorder, RetainedSpan, TracePosition, bucket::Bucket, fair::Class, new_trace};
+use super::{
+    Recorder, RetainedSpan, TEXT_BYTES_MAX, TracePosition, bucket::Bucket, fair::Class, new_trace, truncated,
+};
 use crate::{
     call::{Failure, inherited},
     telemetry::{
@@ -23,6 +25,8 @@ use crate::{
 const LATE_SPANS_PER_SECOND: u32 = 1000;
 /// Beyond that rate, each class gets one span in this many milliseconds, so that a rare error still passes.
 const LATE_CLASS_PERIOD_MS: u64 = 10;
+/// Maximum spans per second that pass in that way. Beyond it, the classes of a group count as one.
+const LATE_RARE_SPANS_PER_SECOND: u32 = 1000;
 /// How many classes that limit tells apart. A collision lets a span pass.
 const LATE_CLASS_SLOTS: usize = 64;
 
@@ -57,6 +61,7 @@ pub(crate) struct UnretainedFailure<'a> {
 /// Bounds the time that a flood of errors spends on spans.
 pub(super) struct LateLimit {
     any_class: Bucket,
+    any_shape: Bucket,
     since: Instant,
     /// Hashes of a class and the period in which it has last passed.
     passed: [AtomicU64; LATE_CLASS_SLOTS],
@@ -72,8 +77,8 @@ impl Recorder {
     #[cold]
     pub(crate) fn store_late(&self, call: &LateCall<'_>, describe: &dyn Fn(&mut Vec<KeyValue>)) {
         let MethodName { service, method } = call.method;
-        let class =
-            || Class::new(&[service, method, call.status.code(), call.code.unwrap_or("")], call.detail);
+        let detail = truncated(call.detail, TEXT_BYTES_MAX);
+        let class = || Class::new(&[service, method, call.status.code(), call.code.unwrap_or("")], detail);
         if !self.late_limit.passes(&class) {
             return;
         }
@@ -95,7 +100,7 @@ impl Recorder {
             since,
             took: Moment::now().since(since),
             status: Some(call.status),
-            detail: call.detail.to_owned(),
+            detail: detail.to_owned(),
             attributes,
         };
         let trace = own.or(calling_handler).map_or_else(|| new_trace(&self.ids), |position| position.trace);
@@ -137,7 +142,12 @@ impl TracePosition {
 impl LateLimit {
     pub(super) fn new() -> Self {
         let passed = [const { AtomicU64::new(0) }; LATE_CLASS_SLOTS];
-        Self { any_class: Bucket::new(LATE_SPANS_PER_SECOND), since: Instant::now(), passed }
+        Self {
+            any_class: Bucket::new(LATE_SPANS_PER_SECOND),
+            any_shape: Bucket::new(LATE_RARE_SPANS_PER_SECOND),
+            since: Instant::now(),
+            passed,
+        }
     }
 
     fn passes(&self, class: &dyn Fn() -> Class) -> bool {
@@ -145,7 +155,10 @@ impl LateLimit {
             return true;
         }
         let Class { group, shape } = class();
-        let hash = group ^ shape;
+        self.is_first_in_period(group ^ shape) && (self.any_shape.take() || self.is_first_in_period(!group))
+    }
+
+    fn is_first_in_period(&self, hash: u64) -> bool {
         let stamp = hash.wrapping_add(millis(self.since.elapsed()) / LATE_CLASS_PERIOD_MS);
         let [.., slot] = hash.to_be_bytes();
         self.passed[usize::from(slot) % LATE_CLASS_SLOTS].swap(stamp, Relaxed) != stamp

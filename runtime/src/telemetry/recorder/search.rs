@@ -16,7 +16,7 @@ const ANSWER_SPANS_MAX: usize = 1024;
 /// Maximum traces in one response.
 const ANSWER_TRACES_MAX: usize = 1024;
 /// Stands for a text that the reader may not see.
-const WITHHELD: &str = "withheld, since the service restricts its callers; see `--trace-causes`";
+const WITHHELD: &str = "withheld, since the service may refuse some callers; see `--trace-causes`";
 
 /// Whether the reader may see the data of a service, or else of the work outside all services.
 pub(crate) type MayRead<'a> = &'a dyn Fn(Option<&str>) -> bool;
@@ -25,8 +25,7 @@ pub(crate) type MayRead<'a> = &'a dyn Fn(Option<&str>) -> bool;
 struct Part<'a> {
     id: TraceId,
     stored: &'a RetainedTrace,
-    /// Whether the reader gets keys, the texts of service errors, and the program's fields and events.
-    shows_data: bool,
+    may_read: MayRead<'a>,
 }
 
 impl Recorder {
@@ -44,7 +43,7 @@ impl Recorder {
             if roots.peek().is_none() {
                 continue;
             }
-            let part = Part::new(*id, stored, may_read);
+            let part = Part { id: *id, stored, may_read };
             if part.matches(filter, text.as_deref()) {
                 found.extend(roots.map(|root| part.summary(root, &self.node)));
             }
@@ -59,7 +58,7 @@ impl Recorder {
         for (id, stored) in store.traces() {
             if found.len() < ANSWER_SPANS_MAX && id.to_string().starts_with(prefix) {
                 let room = ANSWER_SPANS_MAX - found.len();
-                found.extend(Part::new(*id, stored, may_read).spans(&self.node, room));
+                found.extend(Part { id: *id, stored, may_read }.spans(&self.node, room));
             }
         }
         found
@@ -68,25 +67,33 @@ impl Recorder {
 
 // === impl Part ===
 
-impl<'a> Part<'a> {
-    fn new(id: TraceId, stored: &'a RetainedTrace, may_read: MayRead<'_>) -> Self {
-        let is_served = |span: &RetainedSpan| {
-            matches!(span.kind, SpanKind::Server | SpanKind::Consumer) && span.name.contains('/')
-        };
-        let mut shows_data = true;
-        for span in stored.spans.iter().filter(|span| span.is_root || is_served(span)) {
-            shows_data &= may_read(is_served(span).then(|| span.method().service));
+impl Part<'_> {
+    /// Whether the reader gets a span's key, error text and fields. The service of the nearest call decides that.
+    fn shows_data(&self, span: &RetainedSpan) -> bool {
+        let mut span = span;
+        // The limit ends a cycle, which the ids of another node could form.
+        for _ in &self.stored.spans {
+            if span.kind != SpanKind::Internal && span.name.contains('/') && !span.has(names::DESTINATION) {
+                return (self.may_read)(Some(span.method().service));
+            }
+            if span.is_root {
+                return (self.may_read)(None);
+            }
+            let Some(parent) = self.stored.spans.iter().find(|it| it.id == span.parent) else { break };
+            span = parent;
         }
-        // The spans of a running handler do not name their service yet.
-        Self { id, stored, shows_data: shows_data && stored.spans.iter().any(|span| span.is_root) }
+        // The spans of a running handler do not name their service yet, which counts like an unknown service.
+        (self.may_read)(Some(""))
     }
 
     /// `text` is the filter's, in lower case. Withheld data matches nothing, or a search would reveal it.
     fn matches(&self, filter: &TraceFilter, text: Option<&str>) -> bool {
         let has_any = |matches: &dyn Fn(&RetainedSpan) -> bool| self.stored.spans.iter().any(matches);
         let has_method = |method| has_any(&|span| span.name == method || span.method().method == method);
-        let has_key = |key| self.shows_data && has_any(&|span| span.text(names::KEY).as_deref() == Some(key));
-        let has_text = |text| has_any(&|span| (self.shows_data || !span.has_data()) && span.mentions(text));
+        let has_key =
+            |key| has_any(&|span| span.text(names::KEY).as_deref() == Some(key) && self.shows_data(span));
+        let has_text =
+            |text| has_any(&|span| span.mentions(text) && (!span.has_data() || self.shows_data(span)));
         filter.trace.as_deref().is_none_or(|prefix| self.id.to_string().starts_with(prefix))
             && filter.method.as_deref().is_none_or(has_method)
             && filter.key.as_deref().is_none_or(has_key)
@@ -100,28 +107,30 @@ impl<'a> Part<'a> {
         info.peer = info.peer.or_else(|| last_child?.text(names::PEER));
         // A caller does not know the text of a service's error.
         let is_cause = |span: &&RetainedSpan| span.status == root.status && !span.detail.is_empty();
-        if info.detail.is_empty()
-            && root.has_failed()
-            && let Some(cause) = self.stored.spans.iter().find(is_cause)
-        {
-            info.detail.clone_from(&cause.detail);
+        let cause = if root.has_failed() {
+            [root].into_iter().chain(&self.stored.spans).find(is_cause)
+        } else {
+            None
+        };
+        if let Some(cause) = cause {
+            let is_shown = !cause.has_data() || self.shows_data(cause);
+            if is_shown { &cause.detail } else { WITHHELD }.clone_into(&mut info.detail);
         }
-        if !self.shows_data {
-            info.key = None;
-            if root.has_data() && !info.detail.is_empty() {
-                WITHHELD.clone_into(&mut info.detail);
-            }
-        }
+        info.key = info.key.filter(|_| self.shows_data(root));
         info
     }
 
     /// At most `room` spans. The first one says what is missing.
     fn spans(&self, node: &str, room: usize) -> Vec<SpanInfo> {
         let all = &self.stored.spans;
-        let mut shown = Vec::new();
-        for span in all.iter().filter(|span| self.shows_data || !span.is_event).take(room) {
+        let (mut shown, mut lacks_events) = (Vec::new(), false);
+        for span in all.iter().take(room) {
             let mut info = span.info(self.id, node);
-            if !self.shows_data {
+            if !self.shows_data(span) {
+                if span.is_event {
+                    lacks_events = true;
+                    continue;
+                }
                 withhold(span, &mut info);
             }
             shown.push(info);
@@ -132,8 +141,8 @@ impl<'a> Part<'a> {
             format!("{node} has left out {left_out} spans and events, since the trace is too large")
         } else if all.iter().any(lacks_parent) {
             format!("some spans on {node} are still running, or were evicted")
-        } else if !self.shows_data && all.iter().any(|span| span.is_event) {
-            format!("the log events on {node} are {WITHHELD}")
+        } else if lacks_events {
+            format!("some log events on {node} are {WITHHELD}")
         } else {
             return shown;
         };

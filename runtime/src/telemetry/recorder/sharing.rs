@@ -50,8 +50,9 @@ impl Recorder {
     pub(crate) fn take_unshared(&self) -> BTreeMap<String, Vec<KeptTrace>> {
         let unshared = std::mem::take(&mut *self.unshared.traces.lock());
         let (store, mut by_peer) = (self.store.lock(), BTreeMap::<_, Vec<_>>::new());
-        for (trace, Class { group, shape }) in unshared {
+        for (trace, first_class) in unshared {
             let Some(stored) = store.get(trace) else { continue };
+            let Class { group, shape } = stored.class.unwrap_or(first_class);
             let kept = KeptTrace { trace: trace.to_string(), group, shape };
             for span in &stored.spans {
                 let Some(peer) = span.text(names::PEER) else { continue };

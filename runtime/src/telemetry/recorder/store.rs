@@ -1,6 +1,6 @@
 //! Stores a node's recent traces, and retains *notable* ones for longer. Sans-I/O, with no clock.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use crate::{
     collections::SortErased,
@@ -16,7 +16,9 @@ use crate::{
 
 /// Maximum memory of the recent traces. The notable traces have a separate limit of the same size.
 pub(super) const POOL_BYTES_MAX: usize = 8 << 20;
-/// A full pool is reduced to this size.
+/// Maximum traces since the oldest recent one. Notable ones count too.
+const RECENT_TRACES_MAX: usize = 1 << 15;
+/// The notable traces are reduced to this size when they reach their limit.
 const POOL_BYTES_AFTER_EVICTION: usize = POOL_BYTES_MAX / 8 * 7;
 /// Maximum memory of a node's part of one trace. Further spans are only counted. A program's own spans and events
 /// stop at half of it, and successful calls at three quarters.
@@ -24,10 +26,16 @@ pub(super) const TRACE_BYTES_MAX: usize = 320 << 10;
 /// The memory of a trace without spans: its slot in a table that may be half empty, and its entry in an eviction.
 const TRACE_OVERHEAD_BYTES: usize = 3 * size_of::<(TraceId, RetainedTrace)>() + 2 * size_of::<Entry>();
 
+/// The indexes of [`TraceStore::bytes`].
+const RECENT: usize = 0;
+const NOTABLE: usize = 1;
+
 /// The retained traces.
 #[derive(Debug, Default)]
 pub(crate) struct TraceStore {
     traces: HashMap<TraceId, RetainedTrace>,
+    /// The order in which the recent traces are evicted. Some have become notable since.
+    recent: VecDeque<TraceId>,
     /// The memory of the recent and of the notable traces.
     bytes: [usize; 2],
     /// How many spans have arrived.
@@ -40,7 +48,7 @@ pub(crate) struct RetainedTrace {
     pub(crate) spans: Vec<RetainedSpan>,
     /// The number of spans that were dropped because of [`TRACE_BYTES_MAX`].
     pub(crate) left_out: usize,
-    /// Why the trace is notable, if it is. The first reason counts, since it is the closest to the cause.
+    /// Why the trace is notable, if it is.
     pub(crate) class: Option<Class>,
     /// The memory that its spans own.
     owned_bytes: usize,
@@ -56,20 +64,27 @@ impl TraceStore {
     pub(crate) fn add(&mut self, trace: TraceId, span: Option<RetainedSpan>, class: Option<Class>) -> bool {
         self.arrivals += 1;
         let stored = self.traces.entry(trace).or_insert_with(|| {
-            self.bytes[0] += TRACE_OVERHEAD_BYTES;
+            self.bytes[RECENT] += TRACE_OVERHEAD_BYTES;
+            self.recent.extend(class.is_none().then_some(trace));
             RetainedTrace::default()
         });
         self.bytes[stored.pool()] -= stored.bytes();
         let becomes_notable = stored.class.is_none() && class.is_some();
-        stored.class = stored.class.or(class);
+        stored.class = match (stored.class, class) {
+            // Either the first reason or the failure of the whole call may be the rare one.
+            (Some(first), Some(last)) if span.as_ref().is_some_and(|it| it.is_root && it.has_failed()) => {
+                Some(last.caused_by(first))
+            }
+            (first, last) => first.or(last),
+        };
         stored.arrival = self.arrivals;
         if let Some(span) = span {
             stored.push(span);
         }
-        let pool = stored.pool();
-        self.bytes[pool] += stored.bytes();
-        if self.bytes[pool] > POOL_BYTES_MAX {
-            self.evict_from(pool);
+        self.bytes[stored.pool()] += stored.bytes();
+        self.evict_recent();
+        if self.bytes[NOTABLE] > POOL_BYTES_MAX {
+            self.evict_notable();
         }
         becomes_notable
     }
@@ -85,18 +100,29 @@ impl TraceStore {
         traces
     }
 
+    fn evict_recent(&mut self) {
+        while (self.bytes[RECENT] > POOL_BYTES_MAX || self.recent.len() > RECENT_TRACES_MAX)
+            && let Some(oldest) = self.recent.pop_front()
+        {
+            if let Some(stored) = self.traces.get(&oldest).filter(|stored| stored.class.is_none()) {
+                self.bytes[RECENT] -= stored.bytes();
+                self.traces.remove(&oldest);
+            }
+        }
+    }
+
     #[cold]
-    fn evict_from(&mut self, pool: usize) {
+    fn evict_notable(&mut self) {
         let mut entries = Vec::new();
         for (trace, stored) in &self.traces {
-            if stored.pool() == pool {
-                let (id, class) = (u128::from_be_bytes(trace.to_bytes()), stored.class.unwrap_or_default());
+            if let Some(class) = stored.class {
+                let id = u128::from_be_bytes(trace.to_bytes());
                 entries.push(Entry { id, class, arrival: stored.arrival, bytes: stored.bytes() });
             }
         }
         for evicted in fair::excess(entries, POOL_BYTES_AFTER_EVICTION) {
             self.traces.remove(&TraceId::from(evicted.id));
-            self.bytes[pool] -= evicted.bytes;
+            self.bytes[NOTABLE] -= evicted.bytes;
         }
     }
 }
@@ -126,8 +152,7 @@ impl RetainedTrace {
         TRACE_OVERHEAD_BYTES + self.spans.capacity() * size_of::<RetainedSpan>() + self.owned_bytes
     }
 
-    /// The index in [`TraceStore::bytes`].
-    fn pool(&self) -> usize {
-        usize::from(self.class.is_some())
+    const fn pool(&self) -> usize {
+        if self.class.is_some() { NOTABLE } else { RECENT }
     }
 }
