@@ -83,11 +83,11 @@ pub mod diagnostics {
         handle::reporter::Reporter,
         node::diagnostics::{budget_alarm::BudgetAlarm, reloads::ReloadCheck},
         report::{
-            About, ActorRow, Certainty, CertificateReport, Deadlock, Diagnosis, Ejection, FailingCalls,
-            Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, RefusedInfo, ServiceInfo,
-            ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow,
-            Traffic, UnreachableInfo, UnsavedEntities, Waiting, Warning, Waterfall, WaterfallRow, deadlocks,
-            foldable_actors, foldable_services, history, rates,
+            About, ActorRow, CallPart, Certainty, CertificateReport, Deadlock, Diagnosis, Ejection,
+            FailingCalls, Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, Outline,
+            OutlineRow, RefusedInfo, ServiceInfo, ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest,
+            Tapped, TraceFilter, TraceInfo, TraceRow, Traffic, UnreachableInfo, UnsavedEntities, Waiting,
+            Warning, Waterfall, WaterfallRow, deadlocks, foldable_actors, foldable_services, history, rates,
         },
         supervisor::{ActorInfo, ActorState},
         telemetry::{

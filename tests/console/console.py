@@ -199,12 +199,16 @@ def form_calls(browser: Browser, url: str) -> None:
     after = wait("the time of the call", lambda: tab.page.locator(".took").inner_text())
     tab.is_legible("an answer")
     check('"from the form"' in tab.page.locator("pre.answer").inner_text(), "the answer is not shown")
-    tab.says("server on far")
+    tab.says("echo.Echo/say far")
     tab.page.get_by_role("link", name="Open the trace").click()
     tab.page.wait_for_url("**/#/trace/*")
     wait("what the form said", lambda: f"after {tab.figure('took')}" == after)
-    tab.says("client on asked")
-    tab.says("handler on far")
+    check(tab.page.locator(".fall-row").count() == 1, "a call is not one row")
+    tab.page.locator(".fall-row").click()
+    for part in ("called by asked", "attempt 1 at far", "queue", "handler"):
+        tab.says(part)
+    tab.page.get_by_role("button", name="attempt 1 at far").click()
+    tab.says("qmesh.retries.left")
     tab.page.go_back()
     tab.open("service/echo.Echo")
     tab.page.locator("#call-method").select_option("fail")
@@ -377,7 +381,7 @@ def clocks_are_blamed_alone_for_what_they_did(browser: Browser, url: str) -> Non
       const { Waterfall } = await import("/waterfall.js");
       const span = { kind: "client", span: "1", node: "asked", name: "a.A/a", duration_us: 400, duration_text: "400µs", status: "ok", attributes: {} };
       const fall = new Waterfall();
-      fall.show({ rows: [{ ...span, depth: 0, from_us: 0 }], clocks_differ, left_out: 0 });
+      fall.show({ rows: [{ ...span, depth: 0, from_us: 0 }], clocks_differ, incomplete: [], outline: { rows: [] } });
       return fall.note.textContent;
     }"""
     tab = Tab(browser, url)
@@ -397,10 +401,11 @@ def a_trace_is_as_in_the_terminal(browser: Browser, mesh: Mesh, url: str) -> Non
     def agree() -> bool:
         # Spans from other nodes may arrive slightly later.
         shown = subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
-        spans, nodes, took = (tab.figure(label) for label in ("spans", "nodes", "took"))
-        return f"{spans} spans on {nodes} nodes, {took}\n" in shown
+        calls, nodes, took = (tab.figure(label) for label in ("calls", "nodes", "took"))
+        return f"{calls} call on {nodes} nodes, {took}\n" in shown
 
     wait("the same numbers of a trace in the browser and the terminal", agree)
+    tab.page.get_by_role("button", name="Unfold all").click()
     tab.says("attempt 1 at far")
     tab.close()
 

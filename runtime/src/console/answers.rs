@@ -18,7 +18,7 @@ use crate::{
     },
     events::Happened,
     node::NodeInner,
-    report::{ActorRow, Deadlock, SpanInfo, Traffic, Waterfall, deadlocks, foldable_actors},
+    report::{ActorRow, Deadlock, Outline, SpanInfo, Traffic, Waterfall, deadlocks, foldable_actors},
     telemetry::{MarkedTrace, Trace},
     time::duration::millis,
 };
@@ -63,13 +63,14 @@ pub(super) async fn answer(node: &Arc<NodeInner>, mut query: Query) -> JsonAnswe
         *timeout_ms = millis(CALL_TIMEOUT_MAX).min(*timeout_ms);
     }
     let caller = Caller::console(node.id());
-    let Query::Call { service, method, arguments, timeout_ms, poll, .. } = query else {
+    let Query::Call { service, method, arguments, timeout_ms, poll, key, .. } = query else {
         let answer = server::answer_to(node, &caller, query).await;
         return DisplayAnswer::of(&answer)
             .map_or_else(|error| Err(error).into(), |displayed| JsonAnswer::of(&displayed));
     };
     let call = JsonCall::new(&service, &method, &arguments);
-    let call = JsonCall { timeout: Some(query::timeout(timeout_ms)), key: poll.as_deref(), ..call };
+    let key = key.as_deref().or(poll.as_deref());
+    let call = JsonCall { timeout: Some(query::timeout(timeout_ms)), key, ..call };
     // Retain the call's trace, because the page shows the trace below the call's result.
     let retained = poll.is_none().then(|| Trace::Undecided.into_retained(node.random()));
     let (trace, id) =
@@ -106,7 +107,8 @@ pub(super) async fn trace_list(node: &Arc<NodeInner>, filter: traces::ListFilter
     JsonAnswer::with_texts(&traces::list(node, filter).await)
 }
 
-/// Returns the retained traces whose id starts with `id`, each as a waterfall (a timeline of its spans).
+/// Returns the retained traces whose id starts with `id`, each as a waterfall (a timeline of its spans) with its
+/// `outline`.
 pub(super) async fn waterfalls(node: &Arc<NodeInner>, id: String) -> JsonAnswer {
     let mut traces: VecMap<String, Vec<SpanInfo>> = VecMap::new();
     for answer in questions::everywhere(node, &Query::Trace { trace: id }).await.into_values() {
@@ -115,7 +117,17 @@ pub(super) async fn waterfalls(node: &Arc<NodeInner>, id: String) -> JsonAnswer 
             traces.entry(span.trace.clone()).or_default().push(span);
         }
     }
-    JsonAnswer::with_texts(&traces.values().map(|spans| Waterfall::new(spans)).collect::<Vec<_>>())
+    let outlined = traces.values().map(|spans| outlined(&Waterfall::new(spans)));
+    match outlined.collect::<serde_json::Result<Vec<_>>>() {
+        Ok(traces) => JsonAnswer::of(&traces),
+        Err(error) => Err(error).into(),
+    }
+}
+
+fn outlined(waterfall: &Waterfall) -> serde_json::Result<Value> {
+    let mut json = with_texts(waterfall)?;
+    json["outline"] = with_texts(&Outline::new(waterfall))?;
+    Ok(json)
 }
 
 /// Serializes an event with its message and severity. The message is stored under `text`, and again under the

@@ -20,11 +20,20 @@ const TRACES_PER_NODE_MAX: u32 = 100;
 /// A page's filter for the trace list.
 #[derive(Debug, Deserialize)]
 pub(super) struct ListFilter {
+    /// A prefix of the trace id.
+    trace: Option<String>,
     service: Option<String>,
+    method: Option<String>,
+    key: Option<String>,
+    /// A part of the error's text.
+    text: Option<String>,
     /// The outcome to select, or `None` for all.
     outcome: Option<String>,
     /// The minimum duration of a listed call, in milliseconds.
     min_ms: u64,
+    max_ms: Option<u64>,
+    from_unix_us: Option<u64>,
+    to_unix_us: Option<u64>,
     /// Only calls that failed or were slow.
     is_notable: bool,
 }
@@ -39,8 +48,33 @@ pub(super) struct TraceList {
 
 /// Queries all nodes for their traces.
 pub(super) async fn list(node: &Arc<NodeInner>, list_filter: ListFilter) -> TraceList {
-    let ListFilter { service, outcome, min_ms, is_notable } = list_filter;
-    let filter = TraceFilter { service, outcome, min_ms, max: TRACES_PER_NODE_MAX, ..TraceFilter::default() };
+    let ListFilter {
+        trace,
+        service,
+        method,
+        key,
+        text,
+        outcome,
+        min_ms,
+        max_ms,
+        from_unix_us,
+        to_unix_us,
+        is_notable,
+    } = list_filter;
+    let max = TRACES_PER_NODE_MAX;
+    let filter = TraceFilter {
+        trace,
+        service,
+        method,
+        key,
+        text,
+        outcome,
+        min_ms,
+        max_ms,
+        from_unix_us,
+        to_unix_us,
+        max,
+    };
     let filters = if is_notable { filter.failed_or_slow().into() } else { vec![filter] };
     let queries: Vec<_> = filters.into_iter().map(Query::Traces).collect();
     let answers = join_all(queries.iter().map(|query| questions::everywhere(node, query))).await;

@@ -427,6 +427,7 @@ impl ControlClient {
             timeout_ms: millis(reply_timeout),
             head: head.encode_to_vec(),
             poll: None,
+            key: None,
         };
         let answer = match self.ask(&query, reply_timeout.saturating_add(REPLY_TIMEOUT)).await? {
             Answer::Value(value) => Ok(Ok(value)),
@@ -457,8 +458,39 @@ impl ControlClient {
         payload: bool,
         reply_timeout: Duration,
     ) -> Result<BTreeMap<String, Result<Tap, Failure>>, ControlError> {
-        let (service, wait_ms) = (service.to_owned(), millis(reply_timeout.min(TAP_WAIT_MAX)));
-        let tap_query = TapQuery { service, after_of, max: TAP_BATCH_MAX, wait_ms, payload, after: 0 };
+        let tap_query = TapQuery { service: service.to_owned(), after_of, payload, ..TapQuery::default() };
+        self.tap_all_nodes(tap_query, reply_timeout).await
+    }
+
+    /// Like [`tap_everywhere`](Self::tap_everywhere), for the calls that did not return a value. Successful
+    /// calls do not count towards the tap's limit per second.
+    ///
+    /// # Errors
+    /// [`ControlError::NoAnswer`].
+    pub async fn tap_failures_everywhere(
+        &mut self,
+        service: &str,
+        after_of: BTreeMap<String, u64>,
+        payload: bool,
+        reply_timeout: Duration,
+    ) -> Result<BTreeMap<String, Result<Tap, Failure>>, ControlError> {
+        let service = service.to_owned();
+        let tap_query = TapQuery { service, after_of, payload, only_failed: true, ..TapQuery::default() };
+        let mut taps = self.tap_all_nodes(tap_query, reply_timeout).await?;
+        // Older nodes return all calls.
+        for tap in taps.values_mut().flatten() {
+            tap.calls.retain(|call| call.status != "ok");
+        }
+        Ok(taps)
+    }
+
+    async fn tap_all_nodes(
+        &mut self,
+        tap_query: TapQuery,
+        reply_timeout: Duration,
+    ) -> Result<BTreeMap<String, Result<Tap, Failure>>, ControlError> {
+        let wait_ms = millis(reply_timeout.min(TAP_WAIT_MAX));
+        let tap_query = TapQuery { max: TAP_BATCH_MAX, wait_ms, ..tap_query };
         self.everywhere(Query::Tap(tap_query), reply_timeout.saturating_add(REPLY_TIMEOUT), extract!(Tapped))
             .await
     }

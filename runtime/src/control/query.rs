@@ -74,6 +74,9 @@ pub(crate) enum Query {
         /// force the retention of its trace.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         poll: Option<String>,
+        /// The call's key, for clients of the console. Control clients put it into `head`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key: Option<String>,
     },
     /// Calls particular instances concurrently.
     CallEach {
@@ -96,6 +99,8 @@ pub(crate) enum Query {
     Trace {
         trace: String,
     },
+    /// Lists the callers in the node's retained traces, each with a service that it has called.
+    Dependencies,
     /// Asks the node to retain its parts of these traces, as it does for failed ones.
     KeepTraces(Vec<KeptTrace>),
     /// Returns the node's certificate revocation lists.
@@ -289,6 +294,7 @@ pub(crate) enum Answer {
     Methods(Vec<MethodInfo>),
     Traces(Vec<TraceInfo>),
     Spans(Vec<SpanInfo>),
+    Dependencies(Vec<(String, String)>),
     Value(Json),
     ServiceError(Json),
     /// The results of several calls, in order.

@@ -76,6 +76,9 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             let recorder = node.telemetry().recorder();
             Answer::Spans(recorder.map(|recorder| recorder.spans(&trace, &may_read)).unwrap_or_default())
         }
+        Query::Dependencies => {
+            Answer::Dependencies(node.telemetry().recorder().map_or_else(Vec::new, |it| it.dependencies()))
+        }
         Query::KeepTraces(traces) => {
             Answer::Accepted(node.telemetry().recorder().inspect(|recorder| recorder.keep(&traces)).is_some())
         }

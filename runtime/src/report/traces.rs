@@ -148,6 +148,12 @@ impl TraceInfo {
         self.status == "ok"
     }
 
+    /// The code and the text of the failure, joined. Empty if neither is known.
+    #[must_use]
+    pub fn cause(&self) -> String {
+        super::outline::cause(self.code.as_deref(), &self.detail)
+    }
+
     /// Whether the mesh has failed the call, which excludes the service's own errors.
     #[must_use]
     pub fn has_failed(&self) -> bool {
@@ -198,6 +204,7 @@ impl TraceRow {
                 call.code = server.code.clone().or(call.code);
             }
         }
+        call.key = call.key.or_else(|| others.iter().find_map(|other| other.key.clone()));
         Some(Self { call, nodes, others })
     }
 }

@@ -257,6 +257,9 @@ pub(crate) struct TapQuery {
     /// Whether to return the arguments.
     #[serde(default)]
     pub(crate) payload: bool,
+    /// Whether to capture only the calls that do not return a value.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) only_failed: bool,
 }
 
 // === impl TapRequest ===

@@ -6,6 +6,7 @@
 //! failed or slow one is *notable*. A notable call that was not recorded gets a *late* span (`recorder/late.rs`).
 
 mod bucket;
+mod dependencies;
 pub(crate) mod fair;
 mod kept;
 mod late;

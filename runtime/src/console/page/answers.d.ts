@@ -102,6 +102,7 @@ export interface MeshRates {
   /** The healthy internal services. */
   foldable: string[];
   nodes: NodeRow[];
+  edges: EdgeRow[];
   pairs: PairRow[];
   deadlocks: Deadlock[];
 }
@@ -147,6 +148,12 @@ export interface FlowRow extends Calls {
   node: string;
   service: string;
   method: string;
+}
+
+export interface EdgeRow extends Calls {
+  from: string;
+  from_node: string;
+  service: string;
 }
 
 export interface PairRow extends Calls {
@@ -209,6 +216,8 @@ export interface TraceInfo {
   status: string;
   outcome: string | null;
   detail: string;
+  code?: string | null;
+  key?: string | null;
   node: string;
   peer: string | null;
 }
@@ -216,6 +225,21 @@ export interface TraceInfo {
 /** A row of a trace list: the trace's first call, and all participating nodes. */
 export interface TraceRow extends TraceInfo {
   nodes: string[];
+}
+
+/** `is_notable` selects the calls that failed or were slow. */
+export interface TraceFilter {
+  trace: string | null;
+  service: string | null;
+  method: string | null;
+  key: string | null;
+  text: string | null;
+  outcome: string | null;
+  min_ms: number;
+  max_ms: number | null;
+  from_unix_us: number | null;
+  to_unix_us: number | null;
+  is_notable: boolean;
 }
 
 /** A list of traces. Nodes may have retained more. */
@@ -243,6 +267,23 @@ export interface SpanInfo {
 export interface WaterfallRow extends SpanInfo {
   depth: number;
   from_us: number;
+  from_text: string;
+}
+
+/** A call, another span or a log event. `span` is an index into the rows of its waterfall. */
+export interface OutlineRow {
+  span: number;
+  depth: number;
+  is_call: boolean;
+  level: string | null;
+  node: string;
+  duration_us: number;
+  duration_text: string;
+  failure: string;
+  cause: string;
+  notes: string[];
+  fields: [name: string, value: string][];
+  parts: { span: number; depth: number; label: string }[];
 }
 
 export interface Waterfall {
@@ -251,6 +292,8 @@ export interface Waterfall {
   took_text: string;
   clocks_differ: boolean;
   left_out: number;
+  incomplete: string[];
+  outline: { rows: OutlineRow[]; summary: string[] };
 }
 
 export interface Inspected {
@@ -321,6 +364,7 @@ export interface Answer {
   about: About;
   events: { events: Happened[]; missed: number };
   traces: TraceInfo[];
+  dependencies: [from: string, to: string][];
   value: unknown;
   service_error: unknown;
   failed: Failure;

@@ -2,7 +2,7 @@
 
 import { only, withRaw } from "./json.js";
 
-/** @import { ActorRow, Answer, Finding, Inspected, MeshRates, TraceList, Waterfall } from "./answers.d.ts" */
+/** @import { ActorRow, Answer, Finding, Inspected, MeshRates, TraceFilter, TraceList, Waterfall } from "./answers.d.ts" */
 
 /** The node does not respond. */
 export class Gone extends Error {}
@@ -26,7 +26,7 @@ export function setToken(token) {
 /**
  * Calls a method with arguments that are already JSON. Returns the kind of the response, its content,
  * the content as JSON, and the call's trace id. A failed call is also returned as a response.
- * @param {{ service: string, method: string, timeout_ms: number }} query
+ * @param {{ service: string, method: string, key?: string, timeout_ms: number }} query
  * @param {string} given
  * @param {number} timeoutMs
  * @param {AbortSignal | null} [signal]
@@ -93,9 +93,8 @@ export async function findings() {
 }
 
 /**
- * Fetches the retained traces, one row each. Without `outcome`, all outcomes match. `is_notable`
- * selects the calls that failed or were slow.
- * @param {{ service: string | null, outcome: string | null, min_ms: number, is_notable: boolean }} filter
+ * Fetches the retained traces, one row each.
+ * @param {TraceFilter} filter
  * @param {AbortSignal | null} [signal]
  * @returns {Promise<TraceList>}
  */

@@ -21,16 +21,18 @@ export class CallForm {
   constructor(service) {
     this.service = service;
     this.method = h("select", { id: "call-method", required: true, onchange: () => this.#suggest() });
+    this.key = h("input", { id: "call-key", spellcheck: false, autocomplete: "off", placeholder: "of an entity" });
     this.timeout = h("input", { id: "call-timeout", class: "number", type: "number", min: "1", max: "600", value: "10" });
     this.input = h("textarea", {
-      id: "call-arguments", spellcheck: false, rows: 4, "aria-describedby": "call-hint", onkeydown: (event) => this.#key(event),
+      id: "call-arguments", spellcheck: false, rows: 4, "aria-describedby": "call-hint", onkeydown: (event) => this.#pressed(event),
     });
     this.button = h("button", { class: "primary", type: "submit" }, "Call");
     this.hint = h("p", { id: "call-hint", class: "faint" }, "An object with a field for each parameter. Ctrl+Enter calls.");
     this.took = h("span", { class: "muted took" });
     this.result = h("div", { class: "form", "aria-live": "polite" });
     this.form = h("form", { class: "form", onsubmit: (event) => this.#submit(event) },
-      h("div", { class: "controls" }, h("label", {}, "Method", this.method), h("label", {}, "Time limit", this.timeout, "s")),
+      h("div", { class: "controls" }, h("label", {}, "Method", this.method), h("label", {}, "Key", this.key),
+        h("label", {}, "Time limit", this.timeout, "s")),
       h("label", { class: "hidden", for: "call-arguments" }, "Arguments as JSON"), this.input,
       h("div", { class: "controls" }, this.button, this.hint));
     this.element = h("div", { class: "form" }, this.form, this.result);
@@ -59,7 +61,7 @@ export class CallForm {
   }
 
   /** @param {KeyboardEvent} event */
-  #key(event) {
+  #pressed(event) {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) this.form.requestSubmit();
   }
 
@@ -74,7 +76,7 @@ export class CallForm {
       return;
     }
     const timeout = Number(this.timeout.value || 10) * 1000;
-    const query = { service: this.service, method: this.method.value, timeout_ms: timeout };
+    const query = { service: this.service, method: this.method.value, key: this.key.value || undefined, timeout_ms: timeout };
     this.button.disabled = true;
     this.#say("muted", "Calling…");
     try {

@@ -16,6 +16,32 @@ export function search(label, changed) {
 }
 
 /**
+ * A field for a word.
+ * @param {string} name
+ * @param {Props} props
+ * @param {() => void} changed
+ */
+export function word(name, props, changed) {
+  return field(name, { type: "search", spellcheck: false, ...props }, changed);
+}
+
+/**
+ * A field for a local date and time. The URL has it as Unix time in milliseconds.
+ * @param {string} name
+ * @param {() => void} changed
+ */
+export function moment(name, changed) {
+  const chosen = () => {
+    narrow(name, input.value ? String(new Date(input.value).getTime()) : "", { isStep: false });
+    changed();
+  };
+  const input = h("input", { type: "datetime-local", step: "1", oninput: chosen });
+  const given = new Date(Number(filter(name) || NaN));
+  input.valueAsNumber = Math.floor(given.getTime() / 1000) * 1000 - given.getTimezoneOffset() * 60_000;
+  return input;
+}
+
+/**
  * A field for a number.
  * @param {string} name
  * @param {Props} props

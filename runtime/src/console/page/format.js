@@ -90,6 +90,15 @@ export function severityTone({ severity }) {
 }
 
 /**
+ * A user's text with escapes for the characters that are invisible or reverse the text around them. Tabs
+ * and line breaks stay.
+ * @param {string} text
+ */
+export function printable(text) {
+  return text.replace(/(?![\t\n])[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu, (letter) => `\\u{${letter.codePointAt(0)?.toString(16)}}`);
+}
+
+/**
  * A name from the control API in plain words: `session_down`, `NotExecuted`.
  * @param {string} name
  */

@@ -2,11 +2,13 @@
 
 import { get } from "./ask.js";
 import { alarms } from "./alarms.js";
+import { Dependencies } from "./dependencies.js";
 import { cached, Figures, h, panel, s, state } from "./dom.js";
 import { count, few, orNone, pathOf, perSecond, tone } from "./format.js";
 import { Graph } from "./graph.js";
 import { LastHour } from "./incidents.js";
 import { failedText, gravest, isFailing, loadColumns } from "./loads.js";
+import { ServiceGraph } from "./service_graph.js";
 import { Spark } from "./spark.js";
 import { Table } from "./table.js";
 
@@ -28,6 +30,8 @@ const GONE_SHOWN_MS = 20_000;
 export function meshPage({ traffic }) {
   const spark = new Spark(320, 44);
   const figures = new Figures(h("div", { class: "figure grow" }, spark.element, h("div", { class: "label" }, "calls per second, two minutes")));
+  const dependencies = new Dependencies();
+  const services = new ServiceGraph();
   const graph = new Graph();
   const alarm = h("div");
   const lastHour = new LastHour();
@@ -37,13 +41,14 @@ export function meshPage({ traffic }) {
   /** @type {Seen} */
   const seen = new Map();
   const element = h("div", { class: "page" }, h("h1", { class: "hidden" }, "Mesh"), alarm, figures.element, lastHour.element,
+    panel("Calls between services", services.toggle, h("div", { class: "panel-body" }, services.element)),
     panel("Calls between nodes", legend(), h("div", { class: "panel-body" }, graph.element)),
     panel("Nodes", null, nodes.element),
     h("div", { class: "columns" }, panel("Calls", "as callers see them", calls.element), panel("Sessions", null, sessions.element)));
 
   /** @type {Page["refresh"]} */
   const refresh = async (signal) => {
-    const [told] = await Promise.all([get("nodes", "nodes", signal), traffic.refresh(signal), lastHour.refresh(signal)]);
+    const [told] = await Promise.all([get("nodes", "nodes", signal), traffic.refresh(signal), lastHour.refresh(signal), dependencies.refresh(signal)]);
     const all = remember(seen, told).map((node) => ({ ...node, ...served(traffic.node(node.name)) }));
     const gone = new Set(all.filter((node) => node.state === "gone").map((node) => node.name));
     const lines = traffic.sessions.filter(({ node, peer }) => !gone.has(node) && !gone.has(peer));
@@ -51,6 +56,7 @@ export function meshPage({ traffic }) {
     figures.show(summary(all, traffic));
     spark.show(traffic.history());
     const brief = all.map((node) => ({ ...node, services: inBrief(node.services, traffic) }));
+    services.show(dependencies.list(traffic), traffic);
     graph.show(brief, arrows, lines);
     nodes.show(brief);
     if (traffic.isKnown) calls.show(arrows);

@@ -2,10 +2,10 @@
 // traces, the page lists them.
 
 import { waterfalls } from "./ask.js";
-import { Figures, h, panel, text } from "./dom.js";
-import { clock, count, things } from "./format.js";
+import { Figures, fill, h, panel, text } from "./dom.js";
+import { clock, count, printable, things } from "./format.js";
 import { traceTable } from "./traces.js";
-import { isBad, Waterfall } from "./waterfall.js";
+import { Waterfall } from "./waterfall.js";
 
 /** @import { TraceRow, Waterfall as Found } from "./answers.d.ts" */
 /** @import { Opened, Page } from "./main.js" */
@@ -20,12 +20,14 @@ export function tracePage({ argument }) {
   const title = h("h1", {}, "Trace");
   const crumb = h("span", { class: "mono" });
   const none = h("p", { class: "empty" }, "No node has this trace. Nodes keep traces for a while, and drop the oldest first.");
-  const body = panel("Spans", fall.legend, fall.list, none);
+  const logs = h("a", {}, "Logs of this trace");
+  const verdict = h("div", { class: "verdict" });
+  const body = panel("Calls", h("div", { class: "controls spaced" }, fall.legend, logs, fall.unfold), fall.list, none);
   const choice = traceTable();
   const several = panel("Choose a trace", null, choice.element);
   const element = h("div", { class: "page" },
     h("div", {}, h("p", { class: "crumb" }, h("a", { href: "#/traces" }, "Traces"), " / ", crumb), title),
-    figures.element, fall.note, body, several);
+    figures.element, verdict, fall.note, body, several);
   let id = argument.trim().toLowerCase();
 
   /** @type {Page["refresh"]} */
@@ -35,27 +37,31 @@ export function tracePage({ argument }) {
     several.hidden = traces.length < 2;
     none.hidden = traces.length > 0;
     text(crumb, id);
+    logs.href = `#/logs?trace=${encodeURIComponent(id)}`;
     if (traces.length > 1) {
       text(title, `${things(traces.length, "trace")} begin with ${id}`);
       choice.show(traces.map(summary));
       return;
     }
     if (traces.length === 0) return;
-    const [{ rows, took_text: took, left_out: leftOut }] = traces;
+    const [{ rows, took_text: took, outline }] = traces;
     const [first] = rows;
     // Store the full id, in case later traces share the prefix.
     if (id !== first.trace) history.replaceState(null, "", `#/trace/${first.trace}`);
     id = first.trace;
     text(crumb, id);
-    text(title, first.name);
-    const failed = rows.filter(isBad).length;
+    text(title, printable(first.name));
+    const calls = outline.rows.filter((row) => row.is_call);
+    const failed = calls.filter((call) => call.failure).length;
     figures.show([
       ["took", took],
-      ["spans", count(rows.length + leftOut)],
+      ["calls", count(calls.length)],
       ["nodes", count(new Set(rows.map((row) => row.node)).size)],
-      ["failed spans", count(failed), "", failed > 0 ? "bad" : null],
+      ["failed", count(failed), "", failed > 0 ? "bad" : null],
       ["began", clock(first.unix_us / 1000)],
     ]);
+    const sentences = outline.summary.map(printable);
+    if (verdict.textContent !== sentences.join("")) fill(verdict, sentences.map((sentence) => h("p", {}, sentence)));
     fall.show(traces[0]);
   };
   return { title: "Trace", element, refresh };

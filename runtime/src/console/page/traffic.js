@@ -89,6 +89,11 @@ export class Traffic {
     return (this.#rates?.foldable.includes(name) ?? false) && !this.hasFinding(name);
   }
 
+  /** The calls between services. */
+  get edges() {
+    return this.#rates?.edges ?? [];
+  }
+
   /** The calls between nodes. */
   get pairs() {
     return this.#rates?.pairs ?? [];

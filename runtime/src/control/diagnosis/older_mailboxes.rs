@@ -59,7 +59,15 @@ pub(super) fn query(mesh_reports: &MeshReports, timeout_ms: u64) -> Option<Query
     let is_served = queues.any(|queue| queue.service == SERVICE && queue.ready);
     (is_served && !mesh_reports.of_services.contains_key(SERVICE)).then(|| {
         let (service, method) = (SERVICE.to_owned(), "overview".to_owned());
-        Query::Call { service, method, arguments: Json::empty(), timeout_ms, head: Vec::new(), poll: None }
+        Query::Call {
+            service,
+            method,
+            arguments: Json::empty(),
+            timeout_ms,
+            head: Vec::new(),
+            poll: None,
+            key: None,
+        }
     })
 }
 

@@ -11,7 +11,7 @@ use tokio::{
 use crate::{
     call::{Failure, Reason},
     report::{Tap, TapQuery, Tapped},
-    telemetry::watch::LEASE,
+    telemetry::{names::Status, watch::LEASE},
 };
 
 /// Maximum services tapped concurrently on a node. A further tap is *not executed: overloaded*.
@@ -35,6 +35,8 @@ pub(super) struct Taps(RwLock<Vec<Arc<ServiceTap>>>);
 pub(super) struct ServiceTap {
     /// The name of the tapped service. Empty if all services are tapped.
     service: String,
+    /// Whether it captures only failed calls. They count towards its limit when they end.
+    only_failed: bool,
     buffer: Mutex<TapBuffer>,
     new_call: Notify,
 }
@@ -56,9 +58,9 @@ impl Taps {
     /// The taps that apply to a call of `service`.
     pub(super) fn of(&self, service: &str, now: Instant) -> Vec<Arc<ServiceTap>> {
         let service_taps = self.0.read();
-        let admitting_taps = service_taps
-            .iter()
-            .filter(|service_tap| service_tap.applies_to(service) && service_tap.try_admit(now));
+        let admitting_taps = service_taps.iter().filter(|service_tap| {
+            service_tap.applies_to(service) && (service_tap.only_failed || service_tap.try_admit(now))
+        });
         admitting_taps.cloned().collect()
     }
 
@@ -78,10 +80,9 @@ impl Taps {
 
     fn open(&self, query: &TapQuery, now: Instant) -> Result<Arc<ServiceTap>, Failure> {
         let mut service_taps = self.0.write();
-        service_taps.retain(|service_tap| {
-            service_tap.service == query.service || service_tap.buffer.lock().until > now
-        });
-        let known = service_taps.iter().find(|service_tap| service_tap.service == query.service).cloned();
+        service_taps
+            .retain(|service_tap| service_tap.answers(query) || service_tap.buffer.lock().until > now);
+        let known = service_taps.iter().find(|service_tap| service_tap.answers(query)).cloned();
         let service_tap = match known {
             Some(known) => known,
             None if service_taps.len() >= TAPS_MAX => {
@@ -89,7 +90,7 @@ impl Taps {
                 return Err(Failure::not_executed(Reason::Overloaded, detail));
             }
             None => {
-                let service_tap = Arc::new(ServiceTap::new(&query.service, now));
+                let service_tap = Arc::new(ServiceTap::new(query, now));
                 service_taps.push(Arc::clone(&service_tap));
                 service_tap
             }
@@ -109,7 +110,7 @@ impl Taps {
 }
 
 impl ServiceTap {
-    fn new(service: &str, now: Instant) -> Self {
+    fn new(query: &TapQuery, now: Instant) -> Self {
         let calls = VecDeque::new();
         let buffer = TapBuffer {
             until: now,
@@ -119,7 +120,12 @@ impl ServiceTap {
             window_start: now,
             calls_in_window: 0,
         };
-        Self { service: service.to_owned(), buffer: Mutex::new(buffer), new_call: Notify::new() }
+        let (service, only_failed) = (query.service.clone(), query.only_failed);
+        Self { service, only_failed, buffer: Mutex::new(buffer), new_call: Notify::new() }
+    }
+
+    fn answers(&self, query: &TapQuery) -> bool {
+        self.service == query.service && self.only_failed == query.only_failed
     }
 
     pub(super) fn shows_payloads(&self, now: Instant) -> bool {
@@ -145,8 +151,11 @@ impl ServiceTap {
         is_admitted
     }
 
-    /// Adds a call to the tap.
+    /// Adds a call that has ended, if the tap selects it.
     pub(super) fn push(&self, call: Tapped) {
+        if self.only_failed && (call.status == Status::Ok.code() || !self.try_admit(Instant::now())) {
+            return;
+        }
         let mut buffer = self.buffer.lock();
         buffer.last += 1;
         let seq = buffer.last;

@@ -147,6 +147,20 @@ async fn a_tap_reports_missed_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_tap_of_failed_calls_finds_one_among_thousands() {
+    let (watch, tasks) = watch();
+    let query = TapQuery { max: 500, only_failed: true, ..TapQuery::default() };
+    watch.tap(&query, &tasks).await.unwrap();
+    for at in 0..2000 {
+        let target = CalledMethod { service: "s", method: "m", guest: None };
+        let called = watch.call(target, &|| Trace::Undecided, &|| tap_payload(&1)).unwrap();
+        called.end(if at == 1500 { Status::ServiceError } else { Status::Ok }, None);
+    }
+    let tap = watch.tap(&query, &tasks).await.unwrap();
+    assert_eq!((tap.calls.len(), &*tap.calls[0].status, tap.next), (1, "service_error", 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_number_of_tapped_services_is_limited() {
     let (watch, tasks) = watch();
     let tap = async |service: usize| {

@@ -27,6 +27,9 @@ pub(crate) struct Args {
     /// Same as SERVICE, for consistency with other commands.
     #[arg(long = "service", value_name = "SERVICE", conflicts_with = "service")]
     only: Option<String>,
+    /// Only calls that did not return a value: failures of the mesh, and errors of the service.
+    #[arg(long)]
+    failed: bool,
     /// Show the arguments as well, if the nodes allow it (`--show-payloads`).
     #[arg(long)]
     payload: bool,
@@ -71,7 +74,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     output::notice_on_terminal(&waiting, output);
     let mut are_headings_printed = !io::stdout().is_terminal();
     loop {
-        let query = || Query { service: &service, cursors: state.cursors.clone(), payload: args.payload };
+        let query = || Query { service: &service, cursors: state.cursors.clone(), args: &args };
         let taps = match poll(&mut client, query()).await {
             Ok(taps) => taps,
             Err(error) => {
@@ -131,12 +134,16 @@ struct Query<'a> {
     /// The service name, or an empty string for all services.
     service: &'a str,
     cursors: BTreeMap<String, u64>,
-    payload: bool,
+    args: &'a Args,
 }
 
 async fn poll(client: &mut ControlClient, query: Query<'_>) -> Result<Taps, ControlError> {
-    let Query { service, cursors, payload } = query;
-    client.tap_everywhere(service, cursors, payload, POLL_TIMEOUT).await
+    let Query { service, cursors, args } = query;
+    if args.failed {
+        client.tap_failures_everywhere(service, cursors, args.payload, POLL_TIMEOUT).await
+    } else {
+        client.tap_everywhere(service, cursors, args.payload, POLL_TIMEOUT).await
+    }
 }
 
 /// Prints a line or a value. Returns `false` if standard output was closed.
@@ -251,7 +258,7 @@ fn line(call: &Tapped, columns: &Columns) -> String {
         line.push_str(&output::shaded(&format!("  (no arguments: {why})"), Shade::Faint));
     }
     if !call.detail.is_empty() {
-        line.push_str(&output::shaded(&format!("  {}", call.detail), Shade::Faint));
+        line.push_str(&output::shaded(&format!("  {}", text::escaped(&call.detail)), Shade::Faint));
     }
     line
 }

@@ -56,8 +56,13 @@ fn explain(call: &Call) -> anyhow::Result<()> {
     let method = &call.method;
     let outcome = format_outcome(&call.status, call.duration_us);
     output::prose(format!("\n{} {caller}: {outcome}", bold(method)))?;
-    if !call.detail.is_empty() {
-        output::prose(format!("  {}", call.detail))?;
+    for (name, value) in [("key", &call.key), ("code", &call.code)] {
+        if let Some(value) = value {
+            output::prose(format!("  {name}: {}", text::escaped(value)))?;
+        }
+    }
+    for line in call.detail.lines() {
+        output::prose(format!("  {}", text::escaped(line)))?;
     }
     // `call.guest` is the CLI client that made the call, if any. If only the serving node reports such a
     // call, it may be a streaming call, whose status does not cover its stream.
@@ -106,7 +111,7 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
     let outcome = format_outcome(&attempt.status, attempt.duration_us);
     output::prose(format!("\n  attempt {} at {}: {outcome}", attempt.number, bold(&at)))?;
     if !attempt.detail.is_empty() && attempt.detail != call.detail {
-        output::prose(format!("    {}", attempt.detail))?;
+        output::prose(format!("    {}", text::escaped(&attempt.detail)))?;
     }
     if attempt.after_us > 0 {
         let what = if attempt.number > 1 { "the previous attempt" } else { "the start of the call" };

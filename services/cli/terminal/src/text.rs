@@ -17,6 +17,14 @@ pub fn escaped(text: &str) -> String {
     if text.contains(char::is_control) { format!("{text:?}") } else { text.to_owned() }
 }
 
+/// Truncates a text to `width` characters, the last of which is then an ellipsis.
+pub fn shortened(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    text.chars().take(width.saturating_sub(1)).chain(['…']).collect()
+}
+
 /// Formats a duration in milliseconds.
 pub fn duration_ms(ms: u64) -> String {
     HumanDuration(Duration::from_millis(ms)).to_string()
@@ -74,6 +82,11 @@ fn quoted(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_text_is_truncated() {
+        assert_eq!([shortened("äbcde", 5), shortened("äbcdef", 5)], ["äbcde", "äbcd…"]);
+    }
 
     #[test]
     fn a_node_is_shown_with_the_address_that_peers_use() {

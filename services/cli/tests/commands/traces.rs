@@ -32,9 +32,15 @@ async fn a_failed_call_names_its_trace_which_has_spans_from_every_node() {
     let shown = host.run(&["trace", &id[..8]]).await;
     assert_eq!(shown.code, 0, "{shown:?}");
     assert!(shown.stdout.starts_with(&format!("trace {id}")), "{}", shown.stdout);
+    assert!(
+        shown.stdout.contains("bad arguments: ") && !shown.stdout.contains("attempt 1"),
+        "{}",
+        shown.stdout
+    );
+    let shown = host.run(&["trace", &id[..8], "--spans"]).await;
     assert!(shown.stdout.contains("└─ attempt 1 at dev"), "{}", shown.stdout);
-    assert!(shown.stdout.contains("   └─ served "), "{}", shown.stdout);
-    let mut tree = shown.stdout.lines().skip(2).take(3);
+    assert!(shown.stdout.contains("   └─ served"), "{}", shown.stdout);
+    let mut tree = shown.stdout.split("\n\n").nth(1).unwrap().lines();
     assert!(tree.all(|line| line.chars().count() <= 80), "{}", shown.stdout);
     let why = host.json(&["why", &id[..8]]).await;
     assert_eq!(names(&why, "method"), ["echo.Echo/say"]);
@@ -59,6 +65,27 @@ async fn a_failed_call_names_its_trace_which_has_spans_from_every_node() {
     let failed = host.run(&[&wrong[..], &["-o", "json"]].concat()).await;
     let error: Value = serde_json::from_str(failed.stderr.lines().last().unwrap()).unwrap();
     assert_eq!(error["error"]["trace"].as_str().unwrap().len(), 32, "{error:#}");
+}
+
+#[tokio::test]
+async fn a_failure_is_found_by_its_text_and_shown_with_it() {
+    let host = Host::new();
+    let _dev = host.dev().await;
+    for reason in ["bad checksum", "sold out"] {
+        host.run(&["call", "echo.Echo/fail", &format!(r#"{{"reason":"{reason}"}}"#)]).await;
+    }
+    let search = ["trace", "--method", "fail", "--text", "checksum", "--faster", "1h", "--since", "1h"];
+    let listed = host.run(&search).await.stdout;
+    assert!(listed.contains("bad checksum") && !listed.contains("sold out"), "{listed}");
+    let id = &names(&host.json(&search).await, "trace")[0];
+    for command in ["trace", "why"] {
+        let shown = host.run(&[command, id]).await.stdout;
+        assert!(shown.contains("bad checksum"), "{shown}");
+    }
+    for other in [["--method", "say"], ["--key", "ada"], ["--until", "1h"]] {
+        let found = host.json(&[&["trace"][..], &other].concat()).await;
+        assert_eq!(found, Value::Array(Vec::new()), "{other:?}");
+    }
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ pub(super) struct Selection {
 /// Selects the latest `max` traces. With `failed_first`, failed calls take priority over newer successful
 /// ones.
 pub(super) fn select(mut traces: Vec<TraceRow>, max: usize, failed_first: bool) -> Selection {
-    traces.sort_by_key(|row| (failed_first && !row.call.has_failed(), Reverse(row.call.unix_us)));
+    traces.sort_by_key(|row| (failed_first && row.call.is_ok(), Reverse(row.call.unix_us)));
     let has_more = traces.len() > max;
     traces.truncate(max);
     traces.sort_by_key(|row| Reverse(row.call.unix_us));

@@ -1,8 +1,14 @@
-//! Draws a trace as a waterfall: a tree of spans from all nodes, with timing bars.
+//! Draws a trace as a waterfall: a tree of calls from all nodes, with timing bars.
+
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 
-use qmesh::{SpanInfo, Waterfall};
+use qmesh::{
+    SpanInfo, Waterfall,
+    diagnostics::{Outline, OutlineRow},
+};
 use qmesh_terminal::{
     output::{self, Shade, bold, faint, shaded},
     text,
@@ -14,113 +20,226 @@ use crate::branches::branches;
 const DEFAULT_WIDTH: usize = 80;
 /// Below this width, the bars and node names are omitted.
 const NARROW_WIDTH: usize = 60;
-/// Maximum width of the span tree, in columns.
-const LABEL_MAX: usize = 34;
 /// Maximum width of node names, in columns.
 const NODE_MAX: usize = 12;
 /// Minimum width of the bars, in columns.
 const BARS_MIN: usize = 12;
+/// The width of a duration, with the gap before it.
+const TOOK_WIDTH: usize = 8;
+/// The width of one level in the output of [`branches`].
+const LEVEL_WIDTH: usize = 3;
 
-/// A span laid out as one line.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Whether calls are unfolded into their attempts, queues and handlers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Detail {
+    Calls,
+    Spans,
+}
+
+/// A row of the tree.
+#[derive(Debug)]
 struct Line {
-    /// The tree connector and the span's label.
+    depth: usize,
     label: String,
+    shade: Shade,
+    /// `None` for a log event, whose message takes the whole width.
+    timing: Option<Timing>,
+    /// The paragraphs below the label.
+    below: Vec<(String, Shade)>,
+}
+
+#[derive(Debug)]
+struct Timing {
     node: String,
-    /// The span's start, in microseconds since the start of the trace.
+    /// The start, in microseconds since the start of the trace.
     from_us: u64,
     took_us: u64,
-    /// The status of a failed span, or an empty string.
-    failure: String,
+}
+
+/// The widths of the columns. Those of `node` and `bars` are 0 on a narrow terminal.
+#[derive(Debug)]
+struct Layout {
+    width: usize,
+    /// The indentation of one level.
+    level: usize,
+    indent_max: usize,
+    label: usize,
+    node: usize,
+    bars: usize,
+    total_us: u64,
 }
 
 /// Prints the trace.
 ///
 /// # Errors
 /// Standard output cannot be written to.
-pub(super) fn print(spans: &[SpanInfo]) -> anyhow::Result<()> {
-    let waterfall = Waterfall::new(spans);
-    let lines = lines(&waterfall);
+pub(super) fn print(spans: &[SpanInfo], detail: Detail) -> anyhow::Result<()> {
     let Some(first) = spans.first() else { return Ok(()) };
-    let nodes: BTreeSet<_> = lines.iter().map(|line| line.node.as_str()).collect();
-    let (spans_shown, nodes) = (text::count(lines.len(), "span"), text::count(nodes.len(), "node"));
-    let summary = format!("{spans_shown} on {nodes}, {}", text::duration_us(waterfall.took_us));
-    output::line(format!("trace {}  {}\n", bold(&first.trace), faint(&summary)))?;
+    let waterfall = Waterfall::new(spans);
+    let outline = Outline::new(&waterfall);
+    let nodes: BTreeSet<_> = spans.iter().map(|span| &*span.node).collect();
+    let calls = text::count(outline.rows.iter().filter(|row| row.is_call).count(), "call");
+    let (nodes, took) = (text::count(nodes.len(), "node"), text::duration_us(waterfall.took_us));
+    output::line(format!("trace {}  {}", bold(&first.trace), faint(&format!("{calls} on {nodes}, {took}"))))?;
+    for sentence in &outline.summary {
+        output::prose(text::escaped(sentence))?;
+    }
+    for why in &waterfall.incomplete {
+        output::prose(shaded(&format!("incomplete: {}", text::escaped(why)), Shade::Warning))?;
+    }
     let width = output::terminal_width().map_or(DEFAULT_WIDTH, usize::from);
-    for (line, has_failed) in
-        render(&lines, width).into_iter().zip(lines.iter().map(|line| !line.failure.is_empty()))
-    {
-        output::line(if has_failed { shaded(&line, Shade::Bad) } else { line })?;
-    }
-    let why: BTreeSet<_> = spans.iter().map(|span| &*span.detail).filter(|why| !why.is_empty()).collect();
-    for why in why {
-        output::line(faint(&format!("\n{why}")))?;
-    }
+    output::line(format!("\n{}\n", render(&lines(&waterfall, &outline, detail), width).join("\n")))?;
+    let id: String = first.trace.chars().take(text::TRACE_CHARS).collect();
+    let unfold = if detail == Detail::Calls { "attempts and queues: --spans; " } else { "" };
+    output::prose(faint(&format!("{unfold}logs: `{} logs --trace {id}`", text::program())))?;
     Ok(())
 }
 
-/// The spans as lines of a tree.
-fn lines(waterfall: &Waterfall) -> Vec<Line> {
-    let rows = &waterfall.rows;
-    let branches = branches(rows.iter().map(|row| row.depth));
-    // The ancestors of the current span, indexed by depth.
-    let mut ancestors: Vec<&SpanInfo> = Vec::new();
-    let lines = rows.iter().zip(branches).map(|(row, branch)| {
-        ancestors.truncate(row.depth);
-        let label = label(&row.span, ancestors.last().copied());
-        ancestors.push(&row.span);
-        Line {
-            label: format!("{branch}{label}"),
-            node: row.span.node.clone(),
-            from_us: row.from_us,
-            took_us: row.span.duration_us,
-            failure: failure_text(&row.span),
+fn lines(waterfall: &Waterfall, outline: &Outline, detail: Detail) -> Vec<Line> {
+    let mut lines = Vec::new();
+    for row in &outline.rows {
+        lines.push(Line::of(row, waterfall));
+        for part in row.parts.iter().filter(|_| detail == Detail::Spans) {
+            let (span, from_us) = (&waterfall.rows[part.span].span, waterfall.rows[part.span].from_us);
+            let has_failed = !matches!(&*span.status, "" | "ok");
+            let failure =
+                if has_failed { format!(": {}", span.status.replace('_', " ")) } else { String::new() };
+            lines.push(Line {
+                depth: row.depth + part.depth,
+                label: text::escaped(&format!("{}{failure}", part.label)),
+                shade: if has_failed { Shade::Bad } else { Shade::Faint },
+                timing: Some(Timing { node: span.node.clone(), from_us, took_us: span.duration_us }),
+                below: Vec::new(),
+            });
         }
-    });
-    lines.collect()
-}
-
-/// Labels a span, omitting what its parent already shows.
-fn label(span: &SpanInfo, parent: Option<&SpanInfo>) -> String {
-    let attempt = span.attributes.get("qmesh.attempt").and_then(serde_json::Value::as_u64);
-    let peer = span.attributes.get("qmesh.peer").and_then(serde_json::Value::as_str);
-    match (&*span.kind, attempt, peer) {
-        (_, Some(number), Some(peer)) => format!("attempt {number} at {peer}"),
-        ("server", ..) if parent.is_some_and(|parent| parent.name == span.name) => "served".to_owned(),
-        ("consumer", ..) if parent.is_some_and(|parent| parent.name == span.name) => "received".to_owned(),
-        ("producer", ..) => format!("{}, one way", span.name),
-        _ => span.name.clone(),
     }
-}
-
-fn failure_text(span: &SpanInfo) -> String {
-    if matches!(&*span.status, "" | "ok") { String::new() } else { span.status.replace('_', " ") }
+    lines
 }
 
 fn render(lines: &[Line], width: usize) -> Vec<String> {
-    let widest =
-        |of: fn(&Line) -> &str| lines.iter().map(|line| of(line).chars().count()).max().unwrap_or_default();
-    let label = widest(|line| &line.label).min(LABEL_MAX);
-    if width < NARROW_WIDTH {
-        let row = |line: &Line| {
-            let (name, took_us) = (fit_to_width(&line.label, label), text::duration_us(line.took_us));
-            format!("{name}  {took_us:>6}  {}", line.failure).trim_end().to_owned()
-        };
-        return lines.iter().map(row).collect();
+    let layout = Layout::of(lines, width);
+    let branches = branches(lines.iter().map(|line| line.depth));
+    let mut rendered = Vec::new();
+    for (at, (line, branch)) in lines.iter().zip(&branches).enumerate() {
+        let has_children = lines.get(at + 1).is_some_and(|next| next.depth > line.depth);
+        let branch = layout.narrowed(branch, line.depth);
+        let rails: String = branch.chars().map(|it| if "│├".contains(it) { '│' } else { ' ' }).collect();
+        let rails = format!("{rails}{} ", if has_children { '│' } else { ' ' });
+        let mut label = layout.paragraph(&line.label, length(&rails)).into_iter();
+        let mut heads = vec![(&branch, label.next().unwrap_or_default())];
+        heads.extend(label.map(|rest| (&rails, rest)));
+        // A label that is too long for its column is never cut: the columns move to a line of their own.
+        let is_long = heads.last().is_some_and(|(before, text)| length(before) + length(text) > layout.label);
+        if is_long && line.timing.is_some() {
+            heads.push((&rails, String::new()));
+        }
+        for (index, (before, text)) in heads.iter().enumerate() {
+            let timing = line.timing.as_ref().filter(|_| index + 1 == heads.len());
+            let columns = timing.map(|timing| layout.columns(timing, length(before) + length(text)));
+            rendered.push(format!(
+                "{before}{}",
+                shaded(&format!("{text}{}", columns.unwrap_or_default()), line.shade)
+            ));
+        }
+        for (paragraph, shade) in &line.below {
+            let below = layout.paragraph(paragraph, length(&rails));
+            rendered.extend(below.iter().map(|text| format!("{rails}{}", shaded(text, *shade))));
+        }
     }
-    let node = widest(|line| &line.node).min(NODE_MAX);
-    let failure = widest(|line| &line.failure);
-    let other_columns = label + 2 + node + 2 + 6 + 2 + if failure > 0 { failure + 2 } else { 0 };
-    let bars = width.saturating_sub(other_columns).max(BARS_MIN);
-    let total_us = end_us(lines);
-    let row = |line: &Line| {
-        let Line { from_us, took_us, failure, .. } = line;
-        let bar = bar(*from_us, *took_us, total_us, bars);
-        let (name, at) = (fit_to_width(&line.label, label), fit_to_width(&line.node, node));
-        let row = format!("{name}  {at}  {:>6}  {bar}  {failure}", text::duration_us(*took_us));
-        row.trim_end().to_owned()
-    };
-    lines.iter().map(row).collect()
+    rendered
+}
+
+// === impl Line ===
+
+impl Line {
+    fn of(row: &OutlineRow, waterfall: &Waterfall) -> Self {
+        let (name, from_us) = (&waterfall.rows[row.span].span.name, waterfall.rows[row.span].from_us);
+        let (blocks, short): (Vec<_>, Vec<_>) =
+            row.fields.iter().partition(|(_, value)| value.contains('\n'));
+        let short = short.iter().map(|(name, value)| format!("{name}={value}"));
+        let notes: Vec<_> = row.notes.iter().cloned().chain(short).collect();
+        let mut below = Vec::new();
+        if !notes.is_empty() {
+            below.push((notes.join(", "), Shade::Faint));
+        }
+        if !row.failure.is_empty() {
+            let colon = if row.cause.is_empty() { "" } else { ": " };
+            below.push((format!("{}{colon}{}", row.failure.replace('_', " "), row.cause), Shade::Bad));
+        }
+        below.extend(blocks.iter().map(|(name, value)| (format!("{name}:\n{value}"), Shade::Faint)));
+        let shade = match row.level.as_deref() {
+            Some("ERROR") => Shade::Bad,
+            Some("WARN") => Shade::Warning,
+            None if !row.failure.is_empty() => Shade::Bad,
+            _ => Shade::Plain,
+        };
+        let label = row.level.as_ref().map_or_else(|| text::escaped(name), |level| format!("{level} {name}"));
+        let timing = Timing { node: row.node.clone(), from_us, took_us: row.duration_us };
+        Self { depth: row.depth, label, shade, timing: row.level.is_none().then_some(timing), below }
+    }
+}
+
+// === impl Layout ===
+
+impl Layout {
+    /// Gives the labels the space that they need, and indents less where that is too much.
+    fn of(lines: &[Line], width: usize) -> Self {
+        let timings = || lines.iter().filter_map(|line| line.timing.as_ref());
+        let is_narrow = width < NARROW_WIDTH;
+        let node = timings().map(|timing| length(&timing.node)).max().unwrap_or_default().min(NODE_MAX);
+        let (node, beside) = if is_narrow { (0, TOOK_WIDTH) } else { (node, 2 + node + TOOK_WIDTH + 2) };
+        let label_max = width.saturating_sub(if is_narrow { beside } else { beside + BARS_MIN });
+        let needed = |level: usize| {
+            let timed = lines.iter().filter(|line| line.timing.is_some());
+            timed.map(|line| line.depth * level + length(&line.label)).max().unwrap_or_default()
+        };
+        let deepest = lines.iter().map(|line| line.depth).max().unwrap_or_default();
+        // One long name is no reason to narrow a shallow tree.
+        let fits = |level: &usize| needed(*level) <= label_max || deepest * level <= label_max / 4;
+        let level = (2..=LEVEL_WIDTH).rev().find(fits).unwrap_or(1);
+        let label = needed(level).min(label_max);
+        let bars = if is_narrow { 0 } else { width - label - beside };
+        let total_us = timings().map(|timing| timing.from_us.saturating_add(timing.took_us)).max();
+        let indent_max = label_max.saturating_sub(4).min(width * 2 / 5);
+        Self { width, level, indent_max, label, node, bars, total_us: total_us.unwrap_or_default() }
+    }
+
+    /// Narrows the levels of a branch. Where even that takes too much of the label's column, the depth
+    /// replaces the outer levels.
+    fn narrowed(&self, branch: &str, depth: usize) -> String {
+        let is_kept = |column: usize| column == 0 || column + self.level > LEVEL_WIDTH;
+        let kept = branch.chars().enumerate().filter(|(at, _)| is_kept(at % LEVEL_WIDTH));
+        let kept: Vec<_> = kept.map(|(_, letter)| letter).collect();
+        if kept.len() <= self.indent_max {
+            return kept.into_iter().collect();
+        }
+        format!("{:>1$}", format!("{depth}› "), self.indent_max)
+    }
+
+    /// Splits a user's text into lines that fit beside an indentation, and escapes its control characters.
+    fn paragraph(&self, paragraph: &str, indent: usize) -> Vec<String> {
+        let room = self.width.saturating_sub(indent).max(BARS_MIN);
+        let mut lines = Vec::new();
+        for line in paragraph.lines() {
+            let line = text::escaped(&line.replace('\t', "    "));
+            for line in output::wrap(&line, 2, u16::try_from(room).ok()).split('\n') {
+                let letters: Vec<_> = line.chars().collect();
+                lines.extend(letters.chunks(room).map(String::from_iter));
+            }
+        }
+        lines
+    }
+
+    /// The node, the duration and the bar, for a line of which `used` columns are taken.
+    fn columns(&self, Timing { node, from_us, took_us }: &Timing, used: usize) -> String {
+        let (gap, took) = (" ".repeat(self.label.saturating_sub(used)), text::duration_us(*took_us));
+        if self.bars == 0 {
+            return format!("{gap}{took:>TOOK_WIDTH$}");
+        }
+        let node = text::shortened(&text::escaped(node), self.node);
+        let bar = bar(*from_us, *took_us, self.total_us, self.bars);
+        format!("{gap}  {node:0$}{took:>TOOK_WIDTH$}  {bar}", self.node)
+    }
 }
 
 /// Draws a span's bar within `width` columns. The bar is never empty.
@@ -132,91 +251,9 @@ fn bar(from_us: u64, took_us: u64, total_us: u64, width: usize) -> String {
     let (begin, end) = (column(from_us), column(from_us.saturating_add(took_us)));
     let start = begin.min(width - 1);
     let bar = if end > begin { "█".repeat(end - start) } else { "▏".to_owned() };
-    let after = width - start - bar.chars().count();
-    format!("{}{bar}{}", " ".repeat(start), " ".repeat(after))
+    format!("{}{bar}", " ".repeat(start))
 }
 
-/// Pads or truncates a string to exactly `width` characters.
-fn fit_to_width(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
-        return format!("{text:width$}");
-    }
-    let prefix: String = text.chars().take(width.saturating_sub(1)).collect();
-    format!("{prefix}…")
-}
-
-/// Returns the end time of the last span.
-fn end_us(lines: &[Line]) -> u64 {
-    lines.iter().map(|line| line.from_us.saturating_add(line.took_us)).max().unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    fn span(
-        id: &str,
-        parent: Option<&str>,
-        node: &str,
-        summary: (&str, &str),
-        times: (u64, u64),
-    ) -> SpanInfo {
-        let ((kind, name), (unix_us, duration_us)) = (summary, times);
-        let status = if kind == "internal" { "" } else { "ok" };
-        let attributes = if id == "2" { json!({"qmesh.attempt": 1, "qmesh.peer": "far"}) } else { json!({}) };
-        let info = json!({
-            "trace": "0", "span": id, "parent": parent, "node": node, "name": name, "kind": kind,
-            "unix_us": unix_us, "duration_us": duration_us, "status": status, "attributes": attributes,
-        });
-        serde_json::from_value::<SpanInfo>(info).unwrap()
-    }
-
-    fn spans_of_one_call() -> Vec<SpanInfo> {
-        let mut spans = vec![
-            span("4", Some("3"), "far", ("internal", "queue"), (1020, 20)),
-            span("5", Some("3"), "far", ("internal", "handler"), (1040, 40)),
-            span("3", Some("2"), "far", ("server", "a.B/c"), (1020, 60)),
-            span("1", Some("a client's"), "near", ("client", "a.B/c"), (1000, 100)),
-            span("2", Some("1"), "near", ("client", "a.B/c"), (1010, 80)),
-        ];
-        spans[2].status = "panicked".to_owned();
-        spans
-    }
-
-    #[test]
-    fn spans_of_all_nodes_are_one_tree_and_fit_on_a_terminal() {
-        let lines = lines(&Waterfall::new(&spans_of_one_call()));
-        let labels: Vec<_> = lines.iter().map(|line| line.label.as_str()).collect();
-        assert_eq!(
-            labels,
-            ["a.B/c", "└─ attempt 1 at far", "   └─ served", "      ├─ queue", "      └─ handler"]
-        );
-        let narrow = render(&lines, 40);
-        assert!(narrow.iter().all(|row| row.chars().count() <= 40), "{narrow:#?}");
-        let rows = render(&lines, DEFAULT_WIDTH);
-        assert!(rows.iter().all(|row| row.chars().count() <= DEFAULT_WIDTH), "{rows:#?}");
-        let root_width = rows[0].chars().filter(|letter| *letter == '█').count();
-        let server_width = rows[2].chars().filter(|letter| *letter == '█').count();
-        assert!(root_width >= BARS_MIN && server_width.abs_diff(root_width * 6 / 10) <= 1, "{rows:#?}");
-        assert!(rows[2].ends_with("panicked") && rows[2].contains("  far "), "{rows:#?}");
-    }
-
-    #[test]
-    fn a_bar_is_positioned_by_its_time() {
-        assert_eq!(bar(0, 100, 100, 10), "██████████");
-        assert_eq!(bar(50, 25, 100, 10), "     ██   ");
-        assert_eq!(bar(100, 0, 100, 10), "         ▏");
-        assert_eq!(bar(0, 0, 0, 4), "▏   ");
-        assert_eq!(bar(0, u64::MAX, u64::MAX, 4), "████");
-    }
-
-    #[test]
-    fn long_text_is_truncated() {
-        assert_eq!(
-            (fit_to_width("abc", 5), fit_to_width("abcdef", 5)),
-            ("abc  ".to_owned(), "abcd…".to_owned())
-        );
-    }
+fn length(text: &str) -> usize {
+    text.chars().count()
 }

@@ -15,7 +15,14 @@ pub(super) struct Call {
     /// The CLI client on whose behalf the node called, as `client/NAME`.
     pub(super) guest: Option<String>,
     pub(super) status: String,
+    /// The explanation of a failure, or the text of the service's error.
     pub(super) detail: String,
+    /// The code of the service's error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) code: Option<String>,
+    /// The key of the entity that was called.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) key: Option<String>,
     pub(super) duration_us: u64,
     pub(super) is_one_way: bool,
     /// Whether the call's span is the only known span of its trace. The call was then not sampled, and was
@@ -103,6 +110,9 @@ fn call(spans: &[SpanInfo], root: &SpanInfo) -> Call {
     let mut attempt_spans: Vec<_> =
         children(spans, root).filter(|span| span.attributes.contains_key("qmesh.attempt")).collect();
     attempt_spans.sort_by_key(|span| span.unix_us);
+    // The service knows more of an error than its caller, unless the caller gave up first.
+    let server = server_span(spans, attempt_spans.last().copied().unwrap_or(root)).unwrap_or(root);
+    let informed = if server.status == root.status && !server.detail.is_empty() { server } else { root };
     let mut previous_end_us = root.unix_us;
     let attempts = attempt_spans.into_iter().map(|span| {
         let after_us = span.unix_us.saturating_sub(previous_end_us);
@@ -115,7 +125,9 @@ fn call(spans: &[SpanInfo], root: &SpanInfo) -> Call {
         caller: text(root, "qmesh.peer").filter(|_| !is_caller),
         guest: text(root, "qmesh.guest"),
         status: root.status.clone(),
-        detail: root.detail.clone(),
+        detail: informed.detail.clone(),
+        code: text(informed, "qmesh.error.code").or_else(|| text(server, "qmesh.error.code")),
+        key: text(server, "qmesh.key").or_else(|| text(root, "qmesh.key")),
         duration_us: root.duration_us,
         is_one_way: matches!(&*root.kind, "producer" | "consumer"),
         is_alone: flag(root, "qmesh.alone"),
@@ -155,8 +167,12 @@ fn attempt(spans: &[SpanInfo], span: &SpanInfo, after_us: u64) -> Attempt {
 
 /// Returns the serving node's report of an attempt or a one-way call.
 fn served(spans: &[SpanInfo], span: &SpanInfo) -> ServerReport {
-    let mut servers = children(spans, span).filter(|child| matches!(&*child.kind, "server" | "consumer"));
-    servers.next().map_or_else(ServerReport::default, |server_span| server_times(spans, server_span))
+    server_span(spans, span)
+        .map_or_else(ServerReport::default, |server_span| server_times(spans, server_span))
+}
+
+fn server_span<'a>(spans: &'a [SpanInfo], span: &'a SpanInfo) -> Option<&'a SpanInfo> {
+    children(spans, span).find(|child| matches!(&*child.kind, "server" | "consumer"))
 }
 
 /// Reads the queue and handler times from the serving node's span.
@@ -250,6 +266,20 @@ mod tests {
             (second.candidates_left_out, second.retries_left, &second.tried[..]),
             (2, Some(7), &["a".to_owned()][..])
         );
+    }
+
+    #[test]
+    fn a_call_has_the_code_text_and_key_that_its_service_recorded() {
+        let attributes = json!({"qmesh.error.code": "Internal", "qmesh.key": "ada"});
+        let served = json!({"status": "service_error", "detail": "bad checksum", "attributes": attributes});
+        let spans = [
+            span("1", "guest", ("near", "client", "a.B/c"), json!({"status": "service_error"})),
+            span("2", "1", ("near", "client", "a.B/c"), json!({"attributes": {"qmesh.attempt": 1}})),
+            span("3", "2", ("b", "server", "a.B/c"), served),
+        ];
+        let [call] = &calls(&spans)[..] else { panic!() };
+        assert_eq!((call.code.as_deref(), &*call.detail), (Some("Internal"), "bad checksum"));
+        assert_eq!(call.key.as_deref(), Some("ada"));
     }
 
     #[test]

@@ -1,0 +1,58 @@
+//! Reads from the retained traces which service calls which, for the console's graph of services.
+
+use super::{Recorder, RetainedSpan};
+use crate::telemetry::{
+    names,
+    open_telemetry::trace::{SpanId, SpanKind},
+};
+
+/// Maximum pairs in one response. Those of older traces are left out.
+const DEPENDENCIES_MAX: usize = 512;
+/// Maximum spans searched for a call's handler, so that a huge trace does not hold the store's lock for long.
+const ANCESTORS_MAX: usize = 16;
+
+impl Recorder {
+    /// The sorted pairs of a caller and the service that it has called from this node. A caller is a service, a
+    /// consumer of messages, `client/NAME`, or `node/NAME` for a call from outside a handler.
+    pub(crate) fn dependencies(&self) -> Vec<(String, String)> {
+        let (store, mut found) = (self.store.lock(), Vec::<(String, String)>::new());
+        for (_, trace) in store.traces() {
+            for call in trace.spans.iter().filter(|span| is_call(span)) {
+                let Some(from) = self.caller(call, &trace.spans) else { continue };
+                let pair = (&*from, call.method().service);
+                if let Err(at) = found.binary_search_by(|(from, to)| (&**from, &**to).cmp(&pair)) {
+                    found.insert(at, (from, call.method().service.to_owned()));
+                }
+                if found.len() == DEPENDENCIES_MAX {
+                    return found;
+                }
+            }
+        }
+        found
+    }
+
+    /// `None` if the caller's span is not in the trace, for example because it is still running.
+    fn caller(&self, call: &RetainedSpan, spans: &[RetainedSpan]) -> Option<String> {
+        if let Some(guest) = call.text(names::GUEST) {
+            return Some(guest);
+        }
+        let mut span = call;
+        for _ in 0..ANCESTORS_MAX {
+            if span.parent == SpanId::INVALID {
+                return (!span.has(names::ALONE)).then(|| format!("node/{}", self.node));
+            }
+            span = spans.iter().find(|parent| parent.id == span.parent)?;
+            if matches!(span.kind, SpanKind::Server | SpanKind::Consumer) {
+                let name = if span.has(names::DESTINATION) { &*span.name } else { span.method().service };
+                return Some(name.to_owned());
+            }
+        }
+        None
+    }
+}
+
+fn is_call(span: &RetainedSpan) -> bool {
+    matches!(span.kind, SpanKind::Client | SpanKind::Producer)
+        && !span.has(names::ATTEMPT)
+        && !span.has(names::DESTINATION)
+}
