@@ -10,7 +10,7 @@
 #
 #   3000   Grafana      http://127.0.0.1:3000    dashboards for the mesh, one service, and messages and gateways
 #   9090   Prometheus   http://127.0.0.1:9090    metrics and alerts
-#   16686  Jaeger       http://127.0.0.1:16686   each call as one trace over all nodes
+#   16686  Jaeger       http://127.0.0.1:16686   each call as one trace over all nodes; click a chart of calls to get there
 #
 # On the internal network `mesh`, each node listens on 4433/udp (QUIC, mutual TLS) and 9464 (metrics), and the
 # collector on 4317 (OTLP). `examples/deploy/README.md` describes what is tested, and what else a real
@@ -178,7 +178,7 @@ services:
     command: ["--config=/configuration/collector.yaml"]
     volumes: ["configuration:/configuration:ro"]
 
-  # Keeps the last traces in memory.
+  # Keeps the last traces in memory. The dashboards' links search all services, which needs 2.21 or later.
   jaeger:
     <<: *hardened
     image: jaegertracing/jaeger:2.21.0@sha256:3d0ac795ff98aa04d1be04311d2dac6c25b4bfc8322dc02e53bc5b170c5018c3

@@ -564,7 +564,7 @@ fn prepare(node: &Arc<NodeInner>, gossip_carrier: &GossipCarrier) {
         node.tree().adopt_group("traffic-watch", &watch.expiry);
     }
     if let Some(exporters) = &node.telemetry().exporters {
-        node.tree().adopt_group("otlp-exporters", exporters);
+        node.tree().adopt_group("otlp-exporters", &exporters.tasks);
     }
     // Stop the node if its tokio runtime shuts down.
     runtime_guard::watch(node);

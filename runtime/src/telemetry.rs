@@ -14,6 +14,7 @@ pub(crate) mod counters;
 mod export;
 #[cfg(feature = "opentelemetry")]
 mod exported;
+mod exporters;
 pub(crate) mod history;
 mod logged;
 #[cfg(feature = "run")]
@@ -24,9 +25,12 @@ mod meter;
 mod moment;
 #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "only the exporters use some names"))]
 pub(crate) mod names;
+pub(crate) mod network;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod observe;
 mod open_telemetry;
+#[cfg(any(feature = "run", feature = "telemetry"))]
+mod otel_variables;
 mod parent;
 mod recorder;
 #[cfg(feature = "telemetry")]
@@ -51,11 +55,14 @@ pub(crate) use client::{
 pub(crate) use commit::CommitSpan;
 #[cfg(feature = "telemetry")]
 pub use export::{Export, ExportError};
+use exporters::Exporters;
 pub use messaging::{MessageOperation, MessageSpan, OperationType};
 pub(crate) use meter::CallMetrics;
 use meter::{Instruments, Meter};
 pub(crate) use names::{MethodName, Status};
 use open_telemetry::StringValue;
+#[cfg(any(feature = "run", feature = "telemetry"))]
+pub(crate) use otel_variables::otel_variables;
 pub(crate) use parent::adopt;
 pub use parent::{TraceParent, Within, within};
 pub(crate) use recorder::{KeptTrace, Recorder, RetentionDecision, UnretainedFailure};
@@ -73,7 +80,6 @@ pub(crate) use watch::{CalledMethod, Watch, WatchedCall, tap_payload};
 use crate::{
     call::{Method, inherited},
     config::Config,
-    supervisor::TaskGroup,
 };
 
 /// A node's telemetry configuration, for [`NodeBuilder::telemetry`](crate::NodeBuilder::telemetry).
@@ -90,8 +96,8 @@ pub struct Telemetry {
     watch: Option<Arc<Watch>>,
     /// Whether spans lack keys, attributes of handlers, and the texts of service errors and panics.
     omits_causes: bool,
-    /// The OTLP exporters of the process. The node that starts last reports their panics.
-    pub(crate) exporters: Option<TaskGroup>,
+    /// The OTLP exporters of the process.
+    pub(crate) exporters: Option<Arc<Exporters>>,
 }
 
 impl Telemetry {
@@ -175,6 +181,12 @@ impl Telemetry {
     #[inline]
     pub(crate) fn is_on(&self) -> bool {
         self.meter.is_some() || self.tracer.as_ref().is_some_and(|tracer| tracer.exports())
+    }
+
+    /// The signals whose last export has failed, each with the reason.
+    pub(crate) fn export_failures(&self) -> Vec<(&'static str, String)> {
+        let signals = self.exporters.as_deref().map(Exporters::signals).unwrap_or_default();
+        signals.into_iter().filter_map(|(signal, failure)| Some((signal, failure?))).collect()
     }
 
     /// Whether failed calls have to be reported to telemetry.

@@ -21,6 +21,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack
 from fnmatch import fnmatchcase
 from typing import Any
+from urllib.parse import parse_qs, urlsplit
 
 import yaml
 
@@ -68,6 +69,20 @@ def look(name: str, board: dict[str, Any]) -> None:
             check(refs and len(refs) == len(set(refs)), f"{name}: {panel['title']} asks nothing, or twice under one name")
             sources = {panel["datasource"]["uid"], *(target["datasource"]["uid"] for target in panel["targets"])}
             check(sources == {"prometheus"}, f"{name}: {panel['title']} asks {sources}")
+            look_at_links(name, panel)
+
+
+def look_at_links(name: str, panel: dict[str, Any]) -> None:
+    """Checks that a chart of calls by method or node links to their traces, with labels that its series have."""
+    links = panel["fieldConfig"]["defaults"].get("links", [])
+    for target in panel["targets"]:
+        labels = set(re.findall(r"{{(\w+)}}", target.get("legendFormat", "")))
+        if "_call_duration_" in target["expr"] and labels & {"rpc_method", "qmesh_node"}:
+            check(links, f"{name}: {panel['title']} does not link to its traces")
+        for link in links:
+            used = set(re.findall(r"__field\.labels\.(\w+)", link["url"]))
+            check(used == labels, f"{name}: {panel['title']} has the labels {labels}, and links by {used}")
+            json.loads(parse_qs(urlsplit(link["url"]).query).get("tags", ["{}"])[0])
 
 
 def queries() -> Iterator[tuple[str, str]]:

@@ -90,6 +90,7 @@ MESH: dict[str, list[Series]] = {
     "Canaries": [{"echo.Echo aborted 2": ZERO, "test.Idle * 2": (0.125, 0.125)}],
     "Drains and lockouts": [{"drained": ONE}, {"drained echo.Echo": ONE}, {"lost": ONE}],
     "Injected faults": [{"": (2, 2)}],
+    "Failing exports": [{"lost metrics": ONE}],
 }
 MESSAGES: dict[str, list[Series]] = {
     "$node": [nodes(ONE)],

@@ -60,11 +60,14 @@ class Mesh:
         for name, text in FILES.items():
             with open(os.path.join(folder, name), "w") as file:
                 file.write(text)
+        # The node's own port for Prometheus is no OTLP receiver.
+        failing_export = {"OTEL_EXPORTER_OTLP_METRICS_ENDPOINT": f"http://127.0.0.1:{self.ports['lost']}", "OTEL_METRIC_EXPORT_INTERVAL": "2000"}
         for name, command in NODES.items():
             program, *arguments = command.format(gateway=self.gateway, probes=self.ports["stable"], web=self.web).split()
             arguments += ["--name", name, "--metrics", str(self.ports[name])]
             path = os.path.join(os.path.dirname(qmesh), program)
-            self.keep(subprocess.Popen([path, *arguments], cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+            environment = os.environ | (failing_export if name == "lost" else {})
+            self.keep(subprocess.Popen([path, *arguments], cwd=folder, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
 
     def keep(self, process: subprocess.Popen[bytes]) -> None:
         self.stack.callback(process.wait, 30)

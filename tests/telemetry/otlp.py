@@ -31,7 +31,9 @@ from failures import check
 
 SCHEMA = "https://opentelemetry.io/schemas/1.44.0"
 # The attributes that only attempts have, which explain the routing decision.
-DECISION = ["qmesh.candidates", "qmesh.path", "qmesh.round_trip_us", "qmesh.retries.left"]
+DECISION = ["qmesh.candidates", "qmesh.path", "qmesh.round_trip_us", "qmesh.retries.left", "network.transport"]
+# An attempt has these if its node has dialled the session.
+ADDRESSES = ["server.address", "network.peer.address"]
 
 
 # A span with the attributes of its resource, and its scope.
@@ -125,7 +127,7 @@ def one_trace(spans: list[Exported], began: int, ended: int) -> None:
     children: dict[bytes, list[Span]] = {}
     instances: dict[str | None, set[str]] = {}
     for about, scope, span in spans:
-        check(about["service.version"], f"{about}")
+        check(about["service.version"] and about["host.name"] and about["process.pid"], f"{about}")
         instances.setdefault(attributes(span).get("qmesh.node"), set()).add(about["service.instance.id"])
         check(scope.scope.name == "qmesh" and scope.schema_url == SCHEMA, f"{scope.scope} {scope.schema_url}")
         check(began <= span.start_time_unix_nano <= span.end_time_unix_nano <= ended, f"times of {span}")
@@ -144,12 +146,13 @@ def one_trace(spans: list[Exported], began: int, ended: int) -> None:
     span = root
     for depth, (kind, name, node, more) in enumerate(expected):
         said = attributes(span)
-        decision = {key: said.pop(key) for key in DECISION if key in said}
+        decision = {key: said.pop(key) for key in DECISION + ADDRESSES if key in said}
         check(bool(decision) == ("qmesh.attempt" in more), f"span {depth} says why: {decision}")
         if decision:
             (candidate,) = decision["qmesh.candidates"].values
             check(candidate.string_value.split()[::2] == ["far", "connected"], f"candidates {candidate}")
             check(decision["qmesh.path"] == "unix" and "qmesh.round_trip_us" in decision, f"the path: {decision}")
+            check(decision["network.transport"] == "unix", f"the transport: {decision}")
             check(decision["qmesh.retries.left"] == 8, f"repeats: {decision}")
         wanted = {"rpc.system.name": "qmesh", "rpc.method": name, "rpc.response.status_code": "ok", "rpc.status_code": "ok", **more}
         if node:

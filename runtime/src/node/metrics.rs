@@ -251,6 +251,12 @@ const OBSERVED: &[Observed] = &[
         "When the node's certificate expires, in seconds since 1970.",
         |node| unlabelled(unix_secs(node.current_credentials().expires_at())),
     ),
+    observed("qmesh.export.failing", "1", Gauge, "1 while the OTLP export of a signal fails.", |node| {
+        let signals = node.telemetry().exporters.iter().flat_map(|exporters| exporters.signals());
+        signals
+            .map(|(signal, failure)| Reading::labelled(failure.is_some().into(), names::SIGNAL, signal))
+            .collect()
+    }),
     observed(
         "qmesh.tasks",
         "{task}",

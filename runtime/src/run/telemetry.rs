@@ -3,7 +3,7 @@
 use tokio::{net::TcpListener, task::JoinSet};
 
 use crate::{
-    run::{Probes, parse::addresses::HttpAddress, problem::ProgramError},
+    run::{Probes, logs, parse::addresses::HttpAddress, problem::ProgramError},
     telemetry::{Export, Telemetry},
 };
 
@@ -32,6 +32,9 @@ impl Exporting {
             Export::of_process(name, version, std::env::vars_os(), metrics.is_some())
         });
         let export = export.map_err(|error| ProgramError::failed(error.to_string()))?;
+        if let Some(layer) = export.log_layer() {
+            logs::add_layer(layer);
+        }
         for ignored in export.ignored() {
             tracing::warn!(target: "qmesh::run", "{ignored}");
         }

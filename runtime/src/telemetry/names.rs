@@ -14,6 +14,12 @@ pub(crate) const RPC_METHOD: &str = "rpc.method";
 pub(crate) const RPC_STATUS: [&str; 2] = ["rpc.response.status_code", "rpc.status_code"];
 pub(crate) const ERROR_TYPE: &str = "error.type";
 
+pub(crate) const SERVER_ADDRESS: &str = "server.address";
+pub(crate) const SERVER_PORT: &str = "server.port";
+pub(crate) const NETWORK_TRANSPORT: &str = "network.transport";
+pub(crate) const NETWORK_PEER_ADDRESS: &str = "network.peer.address";
+pub(crate) const NETWORK_PEER_PORT: &str = "network.peer.port";
+
 pub(crate) const MESSAGING_SYSTEM: &str = "messaging.system";
 pub(crate) const OPERATION_NAME: &str = "messaging.operation.name";
 pub(crate) const OPERATION_TYPE: &str = "messaging.operation.type";
@@ -82,6 +88,8 @@ pub(crate) const PATH: &str = "qmesh.path";
 pub(crate) const SERVICE: &str = "qmesh.service";
 /// The version of a service's instance.
 pub(crate) const VERSION: &str = "qmesh.version";
+/// `traces`, `metrics` or `logs`.
+pub(crate) const SIGNAL: &str = "qmesh.signal";
 pub(crate) const STATE: &str = "qmesh.state";
 pub(crate) const DIRECTION: &str = "network.io.direction";
 

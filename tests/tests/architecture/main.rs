@@ -328,11 +328,11 @@ fn one_module_of_the_runtime_uses_opentelemetry() {
 #[test]
 fn only_http_code_uses_hyper() {
     let mut rule =
-        Rule::new("only runtime/src/http.rs, its handlers, export URLs and the key set client use hyper");
+        Rule::new("only runtime/src/http.rs, its handlers, the OTLP export and the key set client use hyper");
     let allowed = [
         "runtime/src/http.rs",
         "runtime/src/telemetry/scrape.rs",
-        "runtime/src/telemetry/export/variables.rs",
+        "runtime/src/telemetry/export/",
         "runtime/src/console/",
         "services/ingress/src/callers/fetch.rs",
     ];

@@ -1,13 +1,16 @@
 //! TLS connections to external servers, verified with the Web PKI.
 
-use std::{io, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::{HttpProxy, VisitorStream, identity::pem_certificates, sniff::ByteStream, websocket::tls};
+use crate::{
+    HttpProxy, VisitorStream, identity::pem_certificates, sniff::ByteStream, tls::ServerCertificate,
+    websocket::tls,
+};
 
 /// A TLS 1.3 and 1.2 client for external servers. Cheap to clone. Requires the `websocket` feature, which
 /// provides the public root certificates.
@@ -39,6 +42,19 @@ impl WebConnector {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "no root certificate is valid"));
         }
         tls::client_with_roots(roots, protocol.as_bytes()).map(Self).map_err(io::Error::other)
+    }
+
+    /// Presents the certificate in these PEM files to servers that ask for one. Handshakes read the files
+    /// again, so a renewed certificate needs no restart.
+    ///
+    /// # Errors
+    /// A file cannot be read, or the key does not belong to the certificate.
+    pub fn with_certificate_files(self, chain: &Path, key: &Path) -> io::Result<Self> {
+        let certificate =
+            ServerCertificate::read(chain, key)?.reloaded_from(chain.to_owned(), key.to_owned());
+        let mut config = Arc::unwrap_or_clone(self.0);
+        config.client_auth_cert_resolver = Arc::new(certificate);
+        Ok(Self(Arc::new(config)))
     }
 
     /// Performs the handshake, verifying that the server's certificate is valid for the name or IP address

@@ -9,7 +9,7 @@ use crate::{
         balance::{Basis, PickRequest, RankedMember, Tier},
     },
     node::NodeInner,
-    telemetry::{Span, names},
+    telemetry::{Span, names, network},
 };
 
 /// Maximum candidates listed in an attempt's span. The best and the worst are listed, and the rest are
@@ -70,6 +70,14 @@ impl<'a> Choice<'a> {
             let blocked = remote.blocked_paths();
             if !blocked.is_empty() {
                 span.set_texts(names::BLOCKED, blocked.into_values());
+            }
+        }
+        // Only other tools read these, so spans that are just retained save their memory.
+        if span.is_exported
+            && let Some((address, is_dialled)) = remote.address()
+        {
+            for (key, value) in network::peer_attributes(&address, is_dialled) {
+                span.set(key, value);
             }
         }
         if self.is_pinned {

@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwapOption;
 use qmesh_discovery::NodeRecord;
-use qmesh_transport::NodeId;
+use qmesh_transport::{Address, NodeId};
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout_at},
@@ -118,6 +118,12 @@ impl PeerEndpoint {
             name: link.path_name(),
             round_trip_us: i64::try_from(round_trip).unwrap_or(i64::MAX),
         })
+    }
+
+    /// The peer's address in the session, if there is one, and whether this node has dialled it.
+    pub(crate) fn address(&self) -> Option<(Address, bool)> {
+        let link = self.peer.current()?;
+        Some((link.session().remote_address(), link.is_dialled()))
     }
 
     /// The reasons why a path upgrade failed, keyed by the name of each path tried.

@@ -1,21 +1,41 @@
 //! Sends telemetry over OTLP. The connections run on a dedicated thread, so that they work with any runtime
 //! of the program, even while that runtime is blocked.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io, mem,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
-use opentelemetry_otlp::{ExporterBuildError, MetricExporter, SpanExporter, WithExportConfig as _};
+use hyper_util::rt::TokioIo;
+use opentelemetry::Context;
+use opentelemetry_otlp::{
+    Compression, LogExporter, MetricExporter, SpanExporter, WithExportConfig, WithHttpConfig, WithTonicConfig,
+};
 use opentelemetry_sdk::{
     Resource,
     error::{OTelSdkError, OTelSdkResult},
+    logs::LogBatch,
     metrics::{Temporality, data::ResourceMetrics, exporter::PushMetricExporter},
     trace::SpanData,
+};
+use tonic::{
+    metadata::MetadataMap,
+    transport::{Channel, Endpoint, Uri},
 };
 
 use crate::{
     supervisor::{Member, TaskGroup},
     task::Shards,
-    telemetry::export::{outage::Outage, variables::ExportTarget},
+    telemetry::{
+        export::{
+            ExportError, exporter_error, http,
+            outage::Outage,
+            target::{ExportTarget, Protocol},
+        },
+        exporters::Exporters,
+    },
 };
 
 /// The exporters' thread, which is a single shard (a thread with its own runtime). It exits when the last
@@ -23,8 +43,9 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct ExportThread {
     shard: Arc<Shards>,
-    /// The row of the exporters in the supervision tree.
-    pub(super) group: TaskGroup,
+    pub(super) exporters: Arc<Exporters>,
+    /// Tells the exporters that the final flush has begun.
+    pub(super) is_ending: Arc<AtomicBool>,
 }
 
 /// An exporter with the thread that it needs.
@@ -36,55 +57,108 @@ pub(super) struct ThreadedExporter<E> {
 
 #[derive(Debug)]
 struct Sender {
-    outage: Outage,
+    outage: Arc<Outage>,
     group: TaskGroup,
     _counted: Member,
-    _thread: Arc<Shards>,
+    thread: Arc<Shards>,
 }
 
 impl ExportThread {
-    /// # Errors
     /// Starts the thread. Fails if it cannot be spawned.
     pub(super) fn start() -> io::Result<Self> {
-        Shards::start("qmesh-export", 1)
-            .map(|thread| Self { shard: Arc::new(thread), group: TaskGroup::default() })
+        let shard = Arc::new(Shards::start("qmesh-export", 1)?);
+        // What the connections log on this thread is never exported, or each export would cause the next.
+        drop(shard.next().start(async { mem::forget(Context::enter_telemetry_suppressed_scope()) }));
+        Ok(Self { shard, exporters: Arc::default(), is_ending: Arc::default() })
     }
 
-    fn sender(&self, outage: Outage) -> Sender {
+    fn sender(&self, to: &ExportTarget) -> Sender {
         Sender {
-            outage,
-            group: self.group.clone(),
-            _counted: Member::join(&self.group),
-            _thread: Arc::clone(&self.shard),
+            outage: Arc::new(Outage::new(to, &self.exporters, &self.is_ending)),
+            group: self.exporters.tasks.clone(),
+            _counted: Member::join(&self.exporters.tasks),
+            thread: Arc::clone(&self.shard),
         }
     }
 
-    pub(super) fn spans(
-        &self,
-        to: ExportTarget,
-        outage: Outage,
-    ) -> Result<ThreadedExporter<SpanExporter>, ExporterBuildError> {
-        let exporter =
-            SpanExporter::builder().with_tonic().with_endpoint(to.endpoint).with_timeout(to.timeout);
-        let exporter = self.shard.next().enter(|| exporter.build())?;
-        Ok(ThreadedExporter { exporter, sender: self.sender(outage) })
+    pub(super) fn spans(&self, to: &ExportTarget) -> Result<ThreadedExporter<SpanExporter>, ExportError> {
+        let (sender, builder) = (self.sender(to), SpanExporter::builder());
+        let exporter = match to.protocol {
+            Protocol::Grpc => sender.over_grpc(builder.with_tonic(), to)?.build(),
+            Protocol::Http => sender.over_http(builder.with_http(), to).build(),
+        };
+        Ok(ThreadedExporter { exporter: exporter.map_err(exporter_error)?, sender })
     }
 
     pub(super) fn metrics(
         &self,
-        to: ExportTarget,
-        outage: Outage,
-    ) -> Result<ThreadedExporter<MetricExporter>, ExporterBuildError> {
-        let exporter =
-            MetricExporter::builder().with_tonic().with_endpoint(to.endpoint).with_timeout(to.timeout);
-        let exporter = self.shard.next().enter(|| exporter.build())?;
-        Ok(ThreadedExporter { exporter, sender: self.sender(outage) })
+        to: &ExportTarget,
+        temporality: Option<Temporality>,
+    ) -> Result<ThreadedExporter<MetricExporter>, ExportError> {
+        let (sender, mut builder) = (self.sender(to), MetricExporter::builder());
+        if let Some(temporality) = temporality {
+            builder = builder.with_temporality(temporality);
+        }
+        let exporter = match to.protocol {
+            Protocol::Grpc => sender.over_grpc(builder.with_tonic(), to)?.build(),
+            Protocol::Http => sender.over_http(builder.with_http(), to).build(),
+        };
+        Ok(ThreadedExporter { exporter: exporter.map_err(exporter_error)?, sender })
     }
+
+    pub(super) fn logs(&self, to: &ExportTarget) -> Result<ThreadedExporter<LogExporter>, ExportError> {
+        let (sender, builder) = (self.sender(to), LogExporter::builder());
+        let exporter = match to.protocol {
+            Protocol::Grpc => sender.over_grpc(builder.with_tonic(), to)?.build(),
+            Protocol::Http => sender.over_http(builder.with_http(), to).build(),
+        };
+        Ok(ThreadedExporter { exporter: exporter.map_err(exporter_error)?, sender })
+    }
+}
+
+/// Creates a gRPC channel in the current runtime. It connects when it is used.
+fn channel(to: &ExportTarget) -> Result<Channel, ExportError> {
+    let endpoint = |url: String| {
+        let endpoint = Endpoint::from_shared(url).map_err(exporter_error);
+        endpoint.map(|endpoint| endpoint.timeout(to.timeout).connect_timeout(to.timeout))
+    };
+    if to.connector.tls.is_none() {
+        return Ok(endpoint(to.endpoint.origin.clone())?.connect_lazy());
+    }
+    // tonic's own TLS would choose a crypto provider itself, so tonic is told of none.
+    let origin = to.endpoint.origin.parse().map_err(exporter_error)?;
+    let endpoint = endpoint(format!("http://{}", to.endpoint.authority()))?.origin(origin);
+    let connector = to.connector.clone();
+    Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
+        let connector = connector.clone();
+        async move { connector.connect().await.map(TokioIo::new) }
+    })))
 }
 
 // === impl Sender, ThreadedExporter ===
 
 impl Sender {
+    fn over_grpc<B: WithExportConfig + WithTonicConfig>(
+        &self,
+        builder: B,
+        to: &ExportTarget,
+    ) -> Result<B, ExportError> {
+        let builder = builder
+            .with_channel(self.thread.next().enter(|| channel(to))?)
+            .with_metadata(MetadataMap::from_headers(to.headers.clone()))
+            .with_timeout(to.timeout);
+        Ok(if to.is_compressed { builder.with_compression(Compression::Gzip) } else { builder })
+    }
+
+    fn over_http<B: WithExportConfig + WithHttpConfig>(&self, builder: B, to: &ExportTarget) -> B {
+        let builder = builder
+            .with_http_client(http::Client::new(to, self.thread.next(), Arc::clone(&self.outage)))
+            .with_protocol(opentelemetry_otlp::Protocol::HttpBinary)
+            .with_endpoint(to.endpoint.origin.clone())
+            .with_timeout(to.timeout);
+        if to.is_compressed { builder.with_compression(Compression::Gzip) } else { builder }
+    }
+
     /// A panic loses only this batch. It must not reach the SDK's thread, which nothing can restart.
     async fn send(&self, export: BoxFuture<'_, OTelSdkResult>) -> OTelSdkResult {
         let mut result = Err(OTelSdkError::InternalFailure("the exporter panicked".to_owned()));
@@ -95,6 +169,16 @@ impl Sender {
 
 impl opentelemetry_sdk::trace::SpanExporter for ThreadedExporter<SpanExporter> {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        self.sender.send(Box::pin(self.exporter.export(batch))).await
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.exporter.set_resource(resource);
+    }
+}
+
+impl opentelemetry_sdk::logs::LogExporter for ThreadedExporter<LogExporter> {
+    async fn export(&self, batch: LogBatch<'_>) -> OTelSdkResult {
         self.sender.send(Box::pin(self.exporter.export(batch))).await
     }
 
@@ -124,10 +208,13 @@ impl PushMetricExporter for ThreadedExporter<MetricExporter> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::telemetry::export::{signal::Signal, variables::Variables};
 
     #[tokio::test]
     async fn a_panic_of_an_exporter_fails_only_its_batch() {
-        let sender = ExportThread::start().unwrap().sender(Outage::new("traces", &Arc::default()));
+        let target =
+            ExportTarget::read(&mut Variables::of(&[("OTEL_TRACES_EXPORTER", "otlp")]), Signal::Traces);
+        let sender = ExportThread::start().unwrap().sender(&target.unwrap());
         sender.send(Box::pin(async { panic!("on purpose") })).await.unwrap_err();
         sender.send(Box::pin(async { Ok(()) })).await.unwrap();
     }

@@ -1,8 +1,8 @@
-//! Tests of resource attributes, sampling and shutdown.
+//! Tests of ignored variables, sampling, failures and shutdown.
 
 use std::{thread, time::Duration};
 
-use opentelemetry::{Key, metrics::MeterProvider as _};
+use opentelemetry::metrics::MeterProvider as _;
 use opentelemetry_sdk::trace::SamplingDecision;
 use tokio::{runtime::Builder, time::Instant};
 
@@ -28,25 +28,55 @@ fn traces_that_the_node_sampled_are_recorded_regardless_of_the_sampler() {
 }
 
 #[test]
-fn the_resource_has_the_programs_name_version_and_instance() {
-    let shop = |service_name| resource("shop", Some("1.2.3"), service_name);
-    let attribute = |resource: &Resource, key| resource.get(&Key::new(key)).map(|value| value.to_string());
-    let (one, other) = (shop(None), shop(Some("till".to_owned())));
-    assert_eq!(attribute(&one, "service.name").unwrap(), "shop");
-    assert_eq!(attribute(&other, "service.name").unwrap(), "till");
-    assert_eq!(attribute(&one, "service.version").unwrap(), "1.2.3");
-    assert!(attribute(&one, "telemetry.sdk.name").is_some());
-    assert_ne!(
-        attribute(&one, "service.instance.id").unwrap(),
-        attribute(&other, "service.instance.id").unwrap()
-    );
-    assert_eq!(attribute(&resource("shop", None, None), "service.version"), None);
+fn each_variable_takes_effect_or_is_reported_without_its_value() {
+    let ignored = |given: &[(&str, &str)]| {
+        let given = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+        let export = Export::new(given, "shop", false).unwrap();
+        export.ignored().iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
+    };
+    let [(name, endpoint)] = broken_collector();
+    let endpoint = (name.as_str(), endpoint.as_str());
+    let supported = [
+        endpoint,
+        ("OTEL_LOGS_EXPORTER", "otlp"),
+        ("OTEL_SERVICE_NAME", "till"),
+        ("OTEL_BLRP_SCHEDULE_DELAY", "10"),
+        ("OTEL_SPAN_LINK_COUNT_LIMIT", "1"),
+        ("OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE", "Delta"),
+        ("OTEL_EXPORTER_OTLP_LOGS_HEADERS", "key=secret"),
+        ("OTEL_EXPORTER_OTLP_TIMEOUT", " "),
+        ("OTEL_PYTHON_LOG_CORRELATION", "true"),
+    ];
+    assert_eq!(ignored(&supported), "");
+    // These are unknown, misspelled, or of no use without TLS.
+    for name in ["OTEL_BSP_EXPORT_TIMEOUT", "OTEL_EXPORTER_OTLP_HEADER", "OTEL_EXPORTER_OTLP_CLIENT_KEY"] {
+        let report = ignored(&[endpoint, (name, "secret")]);
+        assert!(report.starts_with(name) && !report.contains("secret"), "{report}");
+    }
+    let sampler = ("OTEL_TRACES_SAMPLER", "always_on");
+    assert!(ignored(&[sampler]).contains("applies to nothing that is exported"));
+    assert_eq!(ignored(&[endpoint, sampler, ("OTEL_SDK_DISABLED", "TRUE")]), "");
 }
 
 #[test]
-fn an_instance_id_is_a_random_uuid() {
-    assert_eq!(instance_uuid([0; 2]), "00000000-0000-4000-8000-000000000000");
-    assert_eq!(instance_uuid([u64::MAX; 2]), "ffffffff-ffff-4fff-bfff-ffffffffffff");
+fn a_failing_export_is_reported_with_its_receiver_and_cause() {
+    for protocol in ["grpc", "http/protobuf"] {
+        let [endpoint] = broken_collector();
+        let variables = [
+            endpoint.clone(),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL".to_owned(), protocol.to_owned()),
+            // With this timeout, each export makes only one attempt.
+            ("OTEL_EXPORTER_OTLP_TIMEOUT".to_owned(), "50".to_owned()),
+        ];
+        let export = Export::new(variables, "shop", false).unwrap();
+        assert_eq!(export.telemetry().export_failures(), []);
+        let meters = export.meters.as_ref().unwrap();
+        meters.meter("shop").u64_counter("sold").build().add(1, &[]);
+        meters.force_flush().unwrap();
+        let failures = export.telemetry().export_failures();
+        let [("metrics", why)] = &failures[..] else { panic!("{failures:?}") };
+        assert!(why.starts_with(&format!("{} ({protocol}): ", endpoint.1)), "{why}");
+    }
 }
 
 #[test]

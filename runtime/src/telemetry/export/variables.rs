@@ -1,62 +1,53 @@
-//! Parses the `OTEL_*` variables for a program that sends OTLP over gRPC without TLS.
+//! Reads the `OTEL_*` variables, and lists those that have no effect.
 //!
 //! These variables are often set for a whole host, and many values are meant for other programs. So
 //! an unsupported value is not an error: it is ignored, and the program can report it.
 
-use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive, time::Duration};
+use std::{ops::RangeInclusive, time::Duration};
 
-use hyper::Uri;
+use opentelemetry_sdk::{metrics::Temporality, trace::SpanLimits};
+use percent_encoding::percent_decode_str;
 
-use crate::{
-    collections::CollectByInsert,
-    telemetry::{Sampling, export::ExportError},
+use crate::telemetry::{
+    Sampling,
+    export::{ExportError, signal::Signal},
 };
 
 /// The variables, and a list of the ignored ones.
-#[derive(Debug)]
 pub(super) struct Variables {
-    /// The `OTEL_*` variables that are set, by name.
-    given: BTreeMap<String, String>,
+    /// The names and values of the `OTEL_*` variables that are set.
+    given: Vec<(String, String)>,
+    /// The names of the variables that nothing has asked for yet.
+    unread: Vec<String>,
     /// Whether Prometheus scrapes the metrics.
     are_scraped: bool,
     ignored: Vec<ExportError>,
 }
 
-/// The destination of a signal, which is OpenTelemetry's term for traces or metrics.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct ExportTarget {
-    pub(super) endpoint: String,
-    pub(super) timeout: Duration,
-}
-
-/// The batching settings for spans.
+/// The batching settings for spans or log records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Batches {
-    /// The maximum number of spans that wait to be exported.
+    /// The maximum number of items that wait to be exported.
     pub(super) queue: usize,
-    /// The maximum number of spans in one export.
+    /// The maximum number of items in one export.
     pub(super) batch: usize,
     /// The time between two exports.
     pub(super) delay: Duration,
 }
 
-/// The specification's exporters other than `otlp`. If a variable names only these, the signal is not sent
-/// over OTLP.
-const OTHER_EXPORTERS: [&str; 6] = ["console", "logging", "prometheus", "zipkin", "jaeger", "otlp/stdout"];
-const OTHER_PROTOCOLS: [&str; 2] = ["http/protobuf", "http/json"];
 /// Maximum queue and batch size in `OTEL_*` variables, since the queue is allocated at startup. For larger
 /// values, the default applies.
 const QUEUE_MAX: u64 = 1 << 20;
 /// Maximum milliseconds in an `OTEL_*` variable, as in the specification. For larger values, the default
 /// applies.
-const MILLIS_MAX: u64 = 1 << 31;
+pub(super) const MILLIS_MAX: u64 = 1 << 31;
+/// Reported instead of a value that may contain a secret.
+const HIDDEN: &str = "…";
 
 impl Variables {
-    /// Collects the `OTEL_*` variables. Empty variables count as not set.
-    pub(super) fn new(variables: impl IntoIterator<Item = (String, String)>, are_scraped: bool) -> Self {
-        let given = variables.into_iter().map(|(name, value)| (name, value.trim().to_owned()));
-        let given = given.filter(|(name, value)| name.starts_with("OTEL_") && !value.is_empty());
-        Self { given: given.collect_by_insert(), are_scraped, ignored: Vec::new() }
+    pub(super) fn new(given: Vec<(String, String)>, are_scraped: bool) -> Self {
+        let unread = given.iter().map(|(name, _)| name.clone()).collect();
+        Self { given, unread, are_scraped, ignored: Vec::new() }
     }
 
     pub(super) const fn are_scraped(&self) -> bool {
@@ -68,22 +59,11 @@ impl Variables {
         self.ignored
     }
 
-    /// Whether nothing should be sent.
-    pub(super) fn is_disabled(&mut self) -> bool {
-        let name = "OTEL_SDK_DISABLED";
-        match self.keyword(name).as_deref() {
-            Some("true") => true,
-            None | Some("false") => false,
-            Some(_) => {
-                self.ignore(name, "use true or false");
-                false
-            }
+    /// Ignores each variable that nothing has asked for.
+    pub(super) fn ignore_unread(&mut self) {
+        for name in std::mem::take(&mut self.unread) {
+            self.ignore_secret(&name, "it is not supported, or applies to nothing that is exported");
         }
-    }
-
-    /// The name of the program.
-    pub(super) fn service_name(&self) -> Option<String> {
-        self.get("OTEL_SERVICE_NAME")
     }
 
     /// Checks `OTEL_PROPAGATORS`. Nodes always propagate the same contexts, regardless of its value.
@@ -93,25 +73,6 @@ impl Variables {
         if self.keyword(name).is_some_and(|requested| !requested.split(',').all(is_known)) {
             self.ignore(name, "nodes always propagate tracecontext and baggage");
         }
-    }
-
-    /// The destination of a signal, if it is exported.
-    pub(super) fn target(&mut self, signal: &str) -> Option<ExportTarget> {
-        let endpoints = self.values_for_signal(signal, "ENDPOINT");
-        if !self.is_enabled(signal, !endpoints.is_empty()) || !self.uses_grpc(signal) {
-            return None;
-        }
-        let endpoint = match endpoints.into_iter().next() {
-            Some((name, endpoint)) => self.plaintext_endpoint(signal, &name, &endpoint)?,
-            None => "http://localhost:4317".to_owned(),
-        };
-        self.check_compression(signal);
-        let timeout_variables = self.values_for_signal(signal, "TIMEOUT").into_iter().map(|(name, _)| name);
-        let time = timeout_variables.into_iter().find_map(|name| self.number(&name, 0..=MILLIS_MAX));
-        // In the specification 0 means no limit.
-        let timeout =
-            Duration::from_millis(time.map_or(10_000, |time| if time == 0 { MILLIS_MAX } else { time }));
-        Some(ExportTarget { endpoint, timeout })
     }
 
     /// The sampling of traces that start here.
@@ -137,13 +98,39 @@ impl Variables {
         }
     }
 
-    pub(super) fn batches(&mut self) -> Batches {
-        let mut number = |name, range, default| self.number(name, range).unwrap_or(default);
-        let queue = number("OTEL_BSP_MAX_QUEUE_SIZE", 1..=QUEUE_MAX, 2048);
-        let batch = number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 1..=QUEUE_MAX, 512);
-        let delay = number("OTEL_BSP_SCHEDULE_DELAY", 1..=MILLIS_MAX, 5000);
+    /// The batching of a processor: `BSP` for spans, or `BLRP` for log records.
+    pub(super) fn batches(&mut self, processor: &str, default_delay_ms: u64) -> Batches {
+        let mut number = |option, range, default| {
+            self.number(&format!("OTEL_{processor}_{option}"), range).unwrap_or(default)
+        };
+        let queue = number("MAX_QUEUE_SIZE", 1..=QUEUE_MAX, 2048);
+        let batch = number("MAX_EXPORT_BATCH_SIZE", 1..=QUEUE_MAX, 512);
+        let delay = number("SCHEDULE_DELAY", 1..=MILLIS_MAX, default_delay_ms);
         let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         Batches { queue: size(queue), batch: size(batch), delay: Duration::from_millis(delay) }
+    }
+
+    pub(super) fn span_limits(&mut self) -> SpanLimits {
+        let mut limits = SpanLimits::default();
+        for (name, limit) in [
+            ("OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT", &mut limits.max_attributes_per_span),
+            ("OTEL_SPAN_EVENT_COUNT_LIMIT", &mut limits.max_events_per_span),
+            ("OTEL_SPAN_LINK_COUNT_LIMIT", &mut limits.max_links_per_span),
+        ] {
+            let given = self.number(name, 0..=u32::MAX.into());
+            *limit = given.and_then(|given| given.try_into().ok()).unwrap_or(*limit);
+        }
+        limits
+    }
+
+    /// Whether exported metrics are totals or differences, if a variable says so.
+    pub(super) fn temporality(&mut self) -> Option<Temporality> {
+        let name = "OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE";
+        let temporality = self.keyword(name)?.parse().ok();
+        if temporality.is_none() {
+            self.ignore(name, "use cumulative, delta or lowmemory");
+        }
+        temporality
     }
 
     /// The interval between two exports of the metrics.
@@ -152,23 +139,25 @@ impl Variables {
         Duration::from_millis(interval.unwrap_or(60_000))
     }
 
-    fn get(&self, name: &str) -> Option<String> {
-        self.given.get(name).cloned()
+    pub(super) fn get(&mut self, name: &str) -> Option<String> {
+        self.unread.retain(|unread| unread != name);
+        self.given.iter().rfind(|(given, _)| given == name).map(|(_, value)| value.clone())
     }
 
     /// Reads a keyword, ignoring case.
-    fn keyword(&self, name: &str) -> Option<String> {
+    pub(super) fn keyword(&mut self, name: &str) -> Option<String> {
         self.get(name).map(|value| value.to_ascii_lowercase())
     }
 
-    /// Returns the name and value of each variable that is set for `option`: the signal-specific variable
-    /// first, then the general one.
-    fn values_for_signal(&self, signal: &str, option: &str) -> Vec<(String, String)> {
-        let names = [format!("OTEL_EXPORTER_OTLP_{signal}_{option}"), format!("OTEL_EXPORTER_OTLP_{option}")];
-        names.into_iter().filter_map(|name| self.get(&name).map(|value| (name, value))).collect()
+    pub(super) fn switch(&mut self, name: &str) -> Option<bool> {
+        let given = self.keyword(name)?.parse().ok();
+        if given.is_none() {
+            self.ignore(name, "use true or false");
+        }
+        given
     }
 
-    fn number(&mut self, name: &str, range: RangeInclusive<u64>) -> Option<u64> {
+    pub(super) fn number(&mut self, name: &str, range: RangeInclusive<u64>) -> Option<u64> {
         let given = self.get(name)?.parse().ok().filter(|number| range.contains(number));
         if given.is_none() {
             self.ignore(name, "use a whole number within the limits; the default applies");
@@ -176,101 +165,43 @@ impl Variables {
         given
     }
 
-    fn is_enabled(&mut self, signal: &str, has_endpoint: bool) -> bool {
-        let name = format!("OTEL_{signal}_EXPORTER");
-        let requested = self.keyword(&name).unwrap_or_default();
-        let requested: Vec<_> =
-            requested.split(',').map(str::trim).filter(|requested| !requested.is_empty()).collect();
-        let is_supported = |requested: &str| {
-            ["otlp", "none"].contains(&requested) || (self.are_scraped && requested == "prometheus")
-        };
-        if !requested.iter().all(|requested| is_supported(requested)) {
-            self.ignore(&name, "use otlp or none");
-        }
-        let excludes_otlp =
-            requested.iter().any(|requested| *requested == "none" || OTHER_EXPORTERS.contains(requested));
-        requested.contains(&"otlp") || (has_endpoint && !excludes_otlp)
-    }
-
-    fn uses_grpc(&mut self, signal: &str) -> bool {
-        for (name, _) in self.values_for_signal(signal, "PROTOCOL") {
-            let protocol = self.keyword(&name).unwrap_or_default();
-            if protocol == "grpc" {
-                return true;
-            }
-            self.ignore(&name, "only grpc is supported, usually at port 4317");
-            if OTHER_PROTOCOLS.contains(&&*protocol) {
-                return false;
+    /// Reads `KEY=VALUE,…` with percent-encoded values. `take` returns whether a pair is valid.
+    pub(super) fn pairs(&mut self, name: &str, take: &mut dyn FnMut(&str, &str) -> bool) {
+        let list = self.get(name).unwrap_or_default();
+        for entry in list.split(',').filter(|entry| !entry.trim().is_empty()) {
+            let pair = entry.split_once('=').filter(|(key, _)| !key.trim().is_empty());
+            let is_taken = pair.is_some_and(|(key, value)| {
+                take(key.trim(), &percent_decode_str(value.trim()).decode_utf8_lossy())
+            });
+            if !is_taken {
+                self.ignore_secret(name, "an entry is not a valid KEY=VALUE; the others apply");
             }
         }
-        true
     }
 
-    /// Reports an unsupported compression. The exporter reads the variable itself, so the value is not
-    /// returned.
-    fn check_compression(&mut self, signal: &str) {
-        for (name, _) in self.values_for_signal(signal, "COMPRESSION") {
-            if matches!(self.keyword(&name).as_deref(), Some("gzip" | "none")) {
-                return;
-            }
-            self.ignore(&name, "use gzip or none");
-        }
+    /// Returns the name and value of each variable that is set for an option of the exporter: the
+    /// signal-specific variable first, then the general one.
+    pub(super) fn option(&mut self, signal: Signal, option: &str) -> Vec<(String, String)> {
+        let names = [signal.option_variable(option), format!("OTEL_EXPORTER_OTLP_{option}")];
+        names.into_iter().filter_map(|name| self.get(&name).map(|value| (name, value))).collect()
     }
 
-    /// Returns the endpoint if it accepts plaintext connections. An endpoint without a scheme qualifies if it
-    /// is on this host, or if a variable marks it as insecure.
-    fn plaintext_endpoint(&mut self, signal: &str, name: &str, endpoint: &str) -> Option<String> {
-        if endpoint.starts_with("unix://") {
-            return Some(endpoint.to_owned());
-        }
-        let has_scheme =
-            endpoint.split_once("://").is_some_and(|(scheme, _)| !scheme.contains(['/', '?', '#']));
-        let url = if has_scheme { endpoint.to_owned() } else { format!("http://{endpoint}") };
-        let address = url.parse::<Uri>().ok().filter(|address| address.host().is_some());
-        let is_plaintext = address.as_ref().is_some_and(|address| {
-            address.scheme_str() == Some("http")
-                && (has_scheme || is_local(address) || self.is_insecure(signal))
-        });
-        if is_plaintext {
-            return Some(url);
-        }
-        // Report only the scheme, host and port, because some services put an API key in the path or the user
-        // info.
-        let redacted = address.map_or_else(String::new, |address| {
-            let scheme = if has_scheme {
-                format!("{}://", address.scheme_str().unwrap_or_default())
-            } else {
-                String::new()
-            };
-            let port = address.port().map(|port| format!(":{port}")).unwrap_or_default();
-            format!("{scheme}{}{port}", address.host().unwrap_or_default())
-        });
-        self.ignore_as(name, redacted, "only http:// is supported, as in http://collector:4317");
-        None
-    }
-
-    fn is_insecure(&self, signal: &str) -> bool {
-        let given = self.values_for_signal(signal, "INSECURE").into_iter().next();
-        given.is_some_and(|(_, given)| given.eq_ignore_ascii_case("true"))
-    }
-
-    fn ignore(&mut self, name: &str, known: &'static str) {
+    pub(super) fn ignore(&mut self, name: &str, known: &'static str) {
         let value = self.get(name).unwrap_or_default();
-        self.ignore_as(name, value, known);
+        self.report(ExportError::Variable { variable: name.to_owned(), value, known });
     }
 
-    fn ignore_as(&mut self, name: &str, value: String, known: &'static str) {
-        let ignored = ExportError::Variable { variable: name.to_owned(), value, known };
-        // Report each variable once, although both signals read the same variables.
-        if !self.ignored.contains(&ignored) {
-            self.ignored.push(ignored);
+    /// Like `ignore`, but does not report the value.
+    pub(super) fn ignore_secret(&mut self, name: &str, known: &'static str) {
+        self.report(ExportError::Variable { variable: name.to_owned(), value: HIDDEN.to_owned(), known });
+    }
+
+    /// Reports a problem once, although all signals read the same variables.
+    pub(super) fn report(&mut self, problem: ExportError) {
+        if !self.ignored.contains(&problem) {
+            self.ignored.push(problem);
         }
     }
-}
-
-fn is_local(address: &Uri) -> bool {
-    let host = address.host().unwrap_or_default().trim_matches(['[', ']']);
-    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|host: IpAddr| host.is_loopback())
 }
 
 #[cfg(test)]

@@ -4,11 +4,12 @@
 use crate::host::{Host, NodeProcess};
 
 /// `OTEL_*` variables with values that qmesh does not support, but other programs may.
-const UNSUPPORTED: [(&str, &str); 11] = [
+const UNSUPPORTED: [(&str, &str); 12] = [
     ("OTEL_PROPAGATORS", "tracecontext,baggage,b3"),
     ("OTEL_TRACES_EXPORTER", "zipkin,OTLP"),
+    ("OTEL_METRICS_EXEMPLAR_FILTER", "always_on"),
     ("OTEL_METRICS_EXPORTER", "prometheus"),
-    ("OTEL_EXPORTER_OTLP_ENDPOINT", "https://localhost:4317"),
+    ("OTEL_EXPORTER_OTLP_ENDPOINT", "ftp://localhost:4317"),
     ("OTEL_EXPORTER_OTLP_HEADERS", ","),
     ("OTEL_EXPORTER_OTLP_TIMEOUT", "-1"),
     ("OTEL_TRACES_SAMPLER", "parentbased_jaeger_remote"),
@@ -33,14 +34,11 @@ async fn unsupported_otel_variables_do_not_break_a_node_or_a_call() {
     for warning in [
         "OTEL_PROPAGATORS=tracecontext,baggage,b3 is ignored: ",
         "OTEL_METRICS_EXPORTER=prometheus is ignored: ",
+        "OTEL_METRICS_EXEMPLAR_FILTER=… is ignored: ",
+        "OTEL_EXPORTER_OTLP_ENDPOINT=… is ignored: use a URL",
     ] {
         assert_eq!(run.stderr.matches(warning).count(), 1, "{}", run.stderr);
     }
-    assert!(
-        run.stderr.contains("=https://localhost:4317 is ignored: only http:// is supported"),
-        "{}",
-        run.stderr
-    );
 }
 
 #[tokio::test]

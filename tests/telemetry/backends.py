@@ -1,0 +1,208 @@
+#!/usr/bin/env python3
+"""Checks the export of all signals to receivers like those of hosted backends: gRPC and HTTP, with TLS and headers.
+
+    backends.py QMESH
+
+QMESH is the binary. Requires `openssl`, and the packages `grpcio` and `opentelemetry-proto`.
+"""
+
+import gzip
+import os
+import re
+import ssl
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from concurrent import futures
+from contextlib import contextmanager, suppress
+from functools import partial
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import grpc
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
+from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
+from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
+
+sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
+from failures import LOG_DIRECTORIES, check
+from ports import free_port
+
+SECRET = "s3cr3t"
+# The gRPC service and the request of each signal.
+SIGNALS: dict[str, tuple[str, Any]] = {
+    "traces": ("trace.v1.TraceService", ExportTraceServiceRequest),
+    "metrics": ("metrics.v1.MetricsService", ExportMetricsServiceRequest),
+    "logs": ("logs.v1.LogsService", ExportLogsServiceRequest),
+}
+QUICK = dict.fromkeys(["OTEL_BSP_SCHEDULE_DELAY", "OTEL_BLRP_SCHEDULE_DELAY", "OTEL_METRIC_EXPORT_INTERVAL"], "50")
+
+
+class Export(NamedTuple):
+    signal: str
+    headers: dict[str, Any]
+    request: Any
+
+
+class Receiver:
+    """Serves these signals, only to clients with a certificate of the authority in `folder`."""
+
+    def __init__(self, folder: Path, protocol: str, signals: list[str]) -> None:
+        self.folder, self.signals, self.exports = folder, signals, list[Export]()
+        url = f"https://localhost:{self.serve_grpc()}" if protocol == "grpc" else f"https://localhost:{self.serve_http()}/{SECRET}"
+        options = {"ENDPOINT": url, "PROTOCOL": protocol, "CLIENT_CERTIFICATE": f"{folder}/leaf.pem", "CLIENT_KEY": f"{folder}/leaf.key"}
+        self.variables = QUICK | {f"OTEL_EXPORTER_OTLP_{option}": value for option, value in options.items()}
+
+    def of(self, signal: str) -> list[Export]:
+        return [export for export in self.exports if export.signal == signal]
+
+    def take(self, signal: str, body: bytes, headers: dict[str, Any]) -> bytes:
+        self.exports.append(Export(signal, headers, SIGNALS[signal][1].FromString(body)))
+        return b""
+
+    def serve_grpc(self) -> int:
+        def export(signal: str, body: bytes, context: grpc.ServicerContext) -> bytes:
+            return self.take(signal, body, dict(list(context.invocation_metadata())))
+
+        self.grpc = grpc.server(futures.ThreadPoolExecutor(4))
+        for signal in self.signals:
+            methods: dict[str, Any] = {"Export": grpc.unary_unary_rpc_method_handler(partial(export, signal))}
+            self.grpc.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(f"opentelemetry.proto.collector.{SIGNALS[signal][0]}", methods)])
+        key, chain, authority = ((self.folder / name).read_bytes() for name in ("leaf.key", "leaf.pem", "ca.pem"))
+        port = self.grpc.add_secure_port("127.0.0.1:0", grpc.ssl_server_credentials([(key, chain)], authority, require_client_auth=True))
+        self.grpc.start()
+        return port
+
+    def serve_http(self) -> int:
+        receiver = self
+
+        class Handler(BaseHTTPRequestHandler):
+            protocol_version = "HTTP/1.1"
+
+            def do_POST(self) -> None:
+                body, signal = self.rfile.read(int(self.headers["content-length"])), self.path.removeprefix(f"/{SECRET}/v1/")
+                if signal in receiver.signals:
+                    body = gzip.decompress(body) if self.headers["content-encoding"] == "gzip" else body
+                    receiver.take(signal, body, {name.lower(): value for name, value in self.headers.items()})
+                self.send_response(200 if signal in receiver.signals else 404)
+                self.send_header("content-length", "0")
+                self.end_headers()
+                # Like a load balancer, it closes some connections without notice.
+                self.close_connection = len(receiver.exports) % 3 == 0
+
+            def log_message(self, *_arguments: Any) -> None:
+                pass
+
+        tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self.folder / "ca.pem")
+        tls.load_cert_chain(self.folder / "leaf.pem", self.folder / "leaf.key")
+        tls.verify_mode = ssl.CERT_REQUIRED
+        server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
+        server.socket = tls.wrap_socket(server.socket, server_side=True)
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        return server.server_port
+
+
+class Node(NamedTuple):
+    data: str
+    log: Path
+    port: int
+
+    def failing(self) -> dict[str, int]:
+        """The metric `qmesh.export.failing`, by signal."""
+        with suppress(OSError), urllib.request.urlopen(f"http://127.0.0.1:{self.port}/metrics", timeout=30) as response:
+            found = re.findall(r'^qmesh_export_failing_ratio\{.*qmesh_signal="(\w+)".*\} (\d)$', response.read().decode(), re.MULTILINE)
+            return {signal: int(value) for signal, value in found}
+        return {}
+
+
+def issue(folder: Path) -> None:
+    """Issues an authority, and one certificate for both the receivers and their clients."""
+    leaf = "-CA ca.pem -CAkey ca.key -addext basicConstraints=CA:false -addext subjectAltName=DNS:localhost"
+    for name, more in {"ca": "", "leaf": leaf}.items():
+        command = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -keyout {name}.key -out {name}.pem {more}"
+        subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+
+
+def wait(what: str, is_done: Callable[[], object]) -> None:
+    end = time.monotonic() + 30
+    while not is_done():
+        check(time.monotonic() < end, f"waited in vain for {what}")
+        time.sleep(0.02)
+
+
+@contextmanager
+def serving(qmesh: str, folder: Path, variables: dict[str, str]) -> Iterator[Node]:
+    node = Node(tempfile.mkdtemp(dir=folder), folder / "node.log", free_port())
+    command = [qmesh, "serve", "echo.Echo", "--data-dir", node.data, "--metrics", str(node.port)]
+    with node.log.open("w") as log, subprocess.Popen(command, env=os.environ | variables, stdout=log, stderr=log) as process:
+        try:
+            wait("the node", lambda: "is running" in node.log.read_text())
+            yield node
+        finally:
+            process.terminate()
+    check(process.returncode == 0, f"the node ended with {process.returncode}")
+
+
+def all_signals_arrive(qmesh: str, folder: Path, protocol: str) -> None:
+    receiver = Receiver(folder, protocol, list(SIGNALS))
+    variables = receiver.variables | {
+        "OTEL_EXPORTER_OTLP_CERTIFICATE": f"{folder}/ca.pem",
+        "OTEL_EXPORTER_OTLP_HEADERS": f"authorization=Bearer%20{SECRET}",
+        "OTEL_EXPORTER_OTLP_LOGS_HEADERS": f"authorization=Logs%20{SECRET}",
+        "OTEL_EXPORTER_OTLP_COMPRESSION": "gzip",
+    }
+    with serving(qmesh, folder, variables | {"RUST_LOG": "trace"}) as node:
+        call = [qmesh, "call", "echo.Echo/Say", '{"text":"hi"}', "--data-dir", node.data]
+        called = subprocess.run(call, env=os.environ | variables, capture_output=True, text=True, timeout=60)
+        check(called.returncode == 0 and not called.stderr, f"the call: {called}")
+        wait(f"several batches over {protocol}", lambda: len(receiver.of("metrics")) > 4 and len(receiver.of("traces")) > 1 and receiver.of("logs"))
+        check(node.failing() == dict.fromkeys(SIGNALS, 0), f"failing: {node.failing()}")
+    for export in receiver.exports:
+        check(export.headers["authorization"] == f"{'Logs' if export.signal == 'logs' else 'Bearer'} {SECRET}", f"{export.headers}")
+        # grpcio does not show this header.
+        check(protocol == "grpc" or export.headers["content-encoding"] == "gzip", f"{export.headers}")
+    check(not re.search(f"{SECRET}|are lost|is ignored", node.log.read_text()), "the log has a secret or a complaint")
+    scopes = {scope.scope.name for export in receiver.of("logs") for resource in export.request.resource_logs for scope in resource.scope_logs}
+    check("qmesh::event" in scopes, f"the logs are of {scopes}")
+    check(not [scope for scope in scopes if re.match("h2|hyper|tonic|tower::buffer", scope)], f"the export's own logs are exported: {scopes}")
+
+
+def an_unknown_authority_is_refused(qmesh: str, folder: Path, protocol: str) -> None:
+    receiver = Receiver(folder, protocol, list(SIGNALS))
+    with serving(qmesh, folder, receiver.variables | {"OTEL_LOGS_EXPORTER": "none", "OTEL_METRIC_EXPORT_INTERVAL": "500"}) as node:
+        wait("the failure", lambda: node.failing().get("metrics"))
+    check(not receiver.exports and "UnknownIssuer" in node.log.read_text(), "the receiver was trusted, or the log has no cause")
+
+
+def a_receiver_without_logs_fails_only_if_they_are_asked_for(qmesh: str, folder: Path, protocol: str) -> None:
+    receiver = Receiver(folder, protocol, ["traces", "metrics"])
+    # This variable replaces the system's root certificates.
+    variables = receiver.variables | {"SSL_CERT_FILE": f"{folder}/ca.pem"}
+    with serving(qmesh, folder, variables) as node:
+        wait("the notice", lambda: "takes no logs" in node.log.read_text() and receiver.of("metrics"))
+        check(node.failing() == dict.fromkeys(SIGNALS, 0), f"failing: {node.failing()}")
+    log = node.log.read_text()
+    check(log.count("takes no logs") == 1 and not re.search("WARN|ERROR", log), "the node complains")
+    with serving(qmesh, folder, variables | {"OTEL_LOGS_EXPORTER": "otlp"}) as node:
+        wait("the failure", lambda: node.failing().get("logs"))
+    check(node.log.read_text().count("logs are lost") == 1, "the failure is not logged once")
+
+
+def main() -> None:
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        LOG_DIRECTORIES.append(folder)
+        issue(folder)
+        for protocol in ("grpc", "http/protobuf"):
+            for scenario in (all_signals_arrive, an_unknown_authority_is_refused, a_receiver_without_logs_fails_only_if_they_are_asked_for):
+                scenario(os.path.abspath(sys.argv[1]), folder, protocol)
+    print("backends: traces, metrics and logs arrive over gRPC and HTTP, with TLS and headers")
+
+
+if __name__ == "__main__":
+    main()
