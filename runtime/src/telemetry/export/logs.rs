@@ -56,3 +56,49 @@ impl LogProcessor for LogQueue {
         self.batches.set_resource(resource);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use opentelemetry::trace::{SpanContext, TraceContextExt as _, TraceFlags, TraceId, TraceState};
+    use opentelemetry_appender_tracing::layer::OpenTelemetryTracingBridge;
+    use opentelemetry_sdk::logs::{LogBatch, LogExporter, SdkLoggerProvider};
+    use parking_lot::Mutex;
+    use tracing_subscriber::layer::SubscriberExt as _;
+
+    use super::*;
+    use crate::telemetry::recorder::TracePosition;
+
+    /// Collects the trace id of each record.
+    #[derive(Clone, Debug, Default)]
+    struct TraceIds(Arc<Mutex<Vec<Option<TraceId>>>>);
+
+    impl LogExporter for TraceIds {
+        async fn export(&self, batch: LogBatch<'_>) -> OTelSdkResult {
+            let ids = batch.iter().map(|(record, _)| record.trace_context().map(|trace| trace.trace_id));
+            self.0.lock().extend(ids);
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_record_has_the_id_of_its_trace_whether_that_is_exported_or_only_retained() {
+        let ids = TraceIds::default();
+        let queue =
+            LogQueue { batches: BatchLogProcessor::builder(ids.clone()).build(), is_ending: Arc::default() };
+        let provider = SdkLoggerProvider::builder().with_log_processor(queue).build();
+        let in_trace = |id: u128| {
+            let span = SpanContext::new(id.into(), 7.into(), TraceFlags::SAMPLED, true, TraceState::NONE);
+            Context::new().with_remote_span_context(span)
+        };
+        let retained = Context::new().with_value(TracePosition::sampled(&in_trace(2)).unwrap());
+        let subscriber = tracing_subscriber::registry().with(OpenTelemetryTracingBridge::new(&provider));
+        tracing::subscriber::with_default(subscriber, || {
+            for context in [in_trace(1), retained, Context::new()] {
+                let _current = context.attach();
+                tracing::info!("sold");
+            }
+        });
+        provider.shutdown().unwrap();
+        assert_eq!(*ids.0.lock(), [Some(1.into()), Some(2.into()), None]);
+    }
+}
