@@ -110,6 +110,7 @@ pub mod raw {
         client::{RawClient, RawMethod, RawRequest},
         handle::served::{ServeError, Served},
         service::{HeldPermit, RawCall, RawContract, RawServer, RawServerError, RawService, StreamTrailers},
+        telemetry::CallSummary,
     };
 }
 

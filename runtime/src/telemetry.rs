@@ -33,12 +33,15 @@ mod open_telemetry;
 mod otel_variables;
 mod parent;
 mod recorder;
+mod reminder;
 #[cfg(feature = "telemetry")]
 mod scrape;
 mod server;
 mod span;
 #[cfg(not(feature = "opentelemetry"))]
 mod stand_in;
+mod state_entry;
+mod summary;
 mod trace;
 mod tracer;
 mod watch;
@@ -66,12 +69,14 @@ pub(crate) use otel_variables::otel_variables;
 pub(crate) use parent::adopt;
 pub use parent::{TraceParent, Within, within};
 pub(crate) use recorder::{KeptTrace, Recorder, RetentionDecision, UnretainedFailure};
+pub(crate) use reminder::ReminderSpan;
 #[cfg(feature = "telemetry")]
 pub use scrape::{Metrics, Unreadable};
 pub(crate) use server::{HandlerObserver, QueuedCall, ServiceTelemetry};
 pub(crate) use span::Span;
 #[cfg(not(feature = "opentelemetry"))]
 use stand_in::{exported, meter};
+pub use summary::CallSummary;
 pub(crate) use trace::{Baggage, MarkedTrace, Trace, TraceHeader};
 pub use tracer::Sampling;
 pub(crate) use tracer::Tracer;

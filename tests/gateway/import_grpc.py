@@ -213,7 +213,7 @@ def with_protobuf(mesh: Servers, gateway: Server) -> None:
         sent = [("tenant", "blue"), ("seal-bin", b"\x00\xfe"), ("traceparent", f"00-{TRACE}-b7ad6b7169203331-01")]
         answer, done = get.with_call(Order(note="about"), metadata=[*sent, ("tracestate", "a=1")], timeout=7)
         seen = json.loads(answer.note)
-        agree("metadata", (seen["tenant"], seen["seal-bin"], seen["tracestate"]), ("blue", "00fe", "a=1"))
+        agree("metadata", (seen["tenant"], seen["seal-bin"], seen["tracestate"].split(",")[-1]), ("blue", "00fe", "a=1"))
         agree("the trace", seen["traceparent"].split("-")[1::2], [TRACE, "01"])
         agree(f"the deadline, {seen['remaining']} s", 2 < seen["remaining"] < 7.2, True)
         agree("a header", dict(done.initial_metadata()).get("shelf"), "7")

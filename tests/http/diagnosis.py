@@ -17,8 +17,9 @@ def check_trace(here: Web, front: int, back: int, parent: str | None) -> None:
     """`parent` is the client's span, if the client has a trace of its own."""
     sent = {"traceparent": f"00-{os.urandom(16).hex()}-{parent}-01"} if parent else {}
     seen = ask(front, "GET", f"/chain?port={back}", sent).json()["headers"]
-    trace, context = seen["traceparent"][0].split("-")[1], str(seen["traceparent"] + seen.get("tracestate", []))
-    here.expect(not sent or trace in sent["traceparent"], "the second server is not in the client's trace")
+    context = str(seen.get("traceparent", []) + seen["tracestate"])
+    trace = re.findall("[0-9a-f]{32}", context)[0]
+    here.expect(seen.get("traceparent", []) == list(sent.values()), f"the mesh has decided the second server's sampling: {context}")
     # Each request has a span for its call, its attempt and its server.
     wait("the spans of both requests", lambda: sum(span["kind"] in ("client", "server") for span in here.query("trace", trace) or []) == 6)
     spans = {span["span"]: span for span in here.query("trace", trace)}
@@ -61,6 +62,7 @@ def main() -> None:
 
         call = watch(here, front, "tap", "front", "--payload", "--count", "1")
         here.expect(call["method"] == "put" and "/echo/order-4711" in str(call) and "secret" not in str(call), f"tap: {call}")
+        here.expect(call["detail"] == "PUT /echo/order-4711: 200", f"tap: {call}")
         top = watch(here, front, "top")
         here.expect("'put'" in str(top) and not top["findings"], f"top: {top}")
 

@@ -401,9 +401,8 @@ impl<C: Contract, A: Serialize + DeserializeOwned + Send, R: Returns> Storable f
 
     fn store(&self) -> Result<StoredCall, Failure> {
         // Without a trace of its own, the call continues the trace in which it is made.
-        let traceparent = self.invocation.options.trace.w3c_headers().0;
         let mut call = self.to_deferred()?;
-        call.traceparent = traceparent;
+        (call.traceparent, call.tracestate) = self.invocation.options.trace.w3c_headers();
         Ok(StoredCall(call))
     }
 

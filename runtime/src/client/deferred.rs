@@ -38,6 +38,8 @@ pub(crate) struct DeferredCall {
     pub(super) metadata: BTreeMap<String, String>,
     pub(super) traceparent: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tracestate: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     timeout_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retries: Option<u32>,
@@ -101,6 +103,7 @@ impl DeferredCall {
         // No `..`, so that a new option has to be considered here.
         let CallOptions { timeout, retries, fails_fast, ref labels, trace: _, watched: _ } = *options;
         let metadata = labels.metadata();
+        let (traceparent, tracestate) = options.trace().w3c_headers();
         Ok(Self {
             service: Arc::clone(&route.spec.service),
             method: name,
@@ -109,7 +112,8 @@ impl DeferredCall {
             is_protobuf,
             arguments,
             metadata: metadata.map(|it| it.as_ref().clone().into_entries()).unwrap_or_default(),
-            traceparent: options.trace().w3c_headers().0,
+            traceparent,
+            tracestate,
             timeout_ms: timeout.map(|timeout| millis(timeout).max(1)),
             retries,
             fails_fast,
@@ -164,7 +168,7 @@ impl DeferredCalls {
             Some(key) => Arc::new(route.subset(Selection::Key(CallKey::new(key)))),
             None => route,
         };
-        let trace = TraceParent::from(call.traceparent.as_ref()).into_trace();
+        let trace = TraceParent::from(call.traceparent.as_ref()).tracestate(&call.tracestate).into_trace();
         let mut options = CallOptions {
             trace,
             timeout: call.timeout(node, failures),

@@ -17,11 +17,14 @@ use crate::{
     call::{Failure, Reason},
     client::{Call, DeferredCall, RawClient, RawRequest},
     service::{Context, Contract, Returns},
+    telemetry::TraceParent,
     time::{duration::millis, wall_clock::unix_ms},
 };
 
 /// Maximum length of a reminder's name.
 const REMINDER_NAME_BYTES_MAX: usize = 256;
+/// A reminder that is due later starts its own trace, because the nodes no longer have the call that set it.
+const TRACED_DELAY_MAX: Duration = Duration::from_hours(1);
 
 impl Context {
     /// Sets a reminder that is due after `delay`, and replaces one of the same name. It commits with the state,
@@ -94,7 +97,13 @@ impl Context {
                 let why = format!("the reminder has no job; add `.reminder({:?}, …)`", job_name(name));
                 effects.mistake = Some(Mistake::invalid(why));
             }
-            effects.reminders.insert(name.to_owned(), Some(reminder(service.now())));
+            let now = service.now();
+            let mut reminder = reminder(now);
+            // A job that sets its own reminder again would make a trace that never ends.
+            if effects.reminder.is_none() && reminder.due <= now.saturating_add(millis(TRACED_DELAY_MAX)) {
+                (reminder.traceparent, reminder.tracestate) = TraceParent::resumable().header_values();
+            }
+            effects.reminders.insert(name.to_owned(), Some(reminder));
         });
     }
 

@@ -22,6 +22,7 @@ use super::{
 use crate::{
     call::{Failure, Reason},
     service::{Context, Job, Lifecycle, NamedJob},
+    telemetry::{MethodName, ReminderSpan, TraceParent},
     time::duration::millis,
 };
 
@@ -36,6 +37,15 @@ struct Periodic<S>(NamedJob<S>);
 
 /// Runs the program's `stopping` job, and then waits for all commits.
 struct Flush<S>(Option<NamedJob<S>>);
+
+/// A reminder whose job runs next.
+struct Due {
+    name: String,
+    /// The trace that the job continues.
+    trace: TraceParent,
+    /// Cancels the job.
+    cancel: CancellationToken,
+}
 
 /// Makes the program's jobs durable.
 pub(super) fn wrap<S: Stored>(service: &Arc<Service>, lifecycle: &mut Lifecycle<S>) {
@@ -93,11 +103,15 @@ pub(super) async fn run_reminders<S: Stored>(entity: &Arc<Entity>, state: &mut S
     }
     // Reminders that a job sets are due after `until`, so this loop ends.
     while !cx.core().is_discarded()
-        && let Some((name, cancel)) = take_due(entity, until)
+        && let Some(Due { name, trace, cancel }) = take_due(entity, until)
     {
         let turn = Turn::begin(entity, Some(name.clone()));
-        let result = match definition.jobs.get(job_name(&name)) {
-            Some(job) => cancel.run_until_cancelled(entity.gate.within(job.job.run(state, cx))).await,
+        let method = MethodName { service: &entity.service.name, method: job_name(&name) };
+        let span = ReminderSpan::begin(entity.service.node.telemetry(), method, &entity.key, trace);
+        let result = match definition.jobs.get(method.method) {
+            Some(job) => {
+                cancel.run_until_cancelled(span.within(entity.gate.within(job.job.run(state, cx)))).await
+            }
             None => Some(Err("this program has no job for it; add one with `.reminder`".to_owned())),
         };
         // An operator has cancelled the job, so its changes are dropped with the turn.
@@ -109,16 +123,17 @@ pub(super) async fn run_reminders<S: Stored>(entity: &Arc<Entity>, state: &mut S
             Err(why) => turn.record_error(why),
         }
         entity.inner.lock().next.is_changed = true;
-        if let Err(why) = turn.finish(state, None, Vec::new()).and(result) {
+        let result = turn.finish(state, None, Vec::new()).and(result);
+        span.end(result.as_ref().err().map(String::as_str));
+        if let Err(why) = result {
             cx.core().report_failed_job(&name, why);
         }
     }
     entity.set_timer(&mut entity.inner.lock());
 }
 
-/// Returns the name of a due reminder, and the token that cancels its job. The reminder gets its backoff now, so
-/// that a panic postpones it too.
-fn take_due(entity: &Entity, until: u64) -> Option<(String, CancellationToken)> {
+/// Returns the next due reminder. It gets its backoff now, so that a panic postpones it too.
+fn take_due(entity: &Entity, until: u64) -> Option<Due> {
     let Inner { record, job, .. } = &mut *entity.inner.lock();
     let name = record.next_reminder().filter(|(_, due)| *due <= until)?.0.to_owned();
     let reminder = record.reminders.get_mut(&name)?;
@@ -128,7 +143,8 @@ fn take_due(entity: &Entity, until: u64) -> Option<(String, CancellationToken)> 
     (reminder.due, reminder.failures) = (until + millis(backoff), reminder.failures.saturating_add(1));
     let cancel = CancellationToken::new();
     *job = Some((name.clone(), cancel.clone().drop_guard()));
-    Some((name, cancel))
+    let trace = TraceParent::from(reminder.traceparent.as_ref()).tracestate(&reminder.tracestate);
+    Some(Due { name, trace, cancel })
 }
 
 impl<S: Stored> Load<S> {

@@ -66,6 +66,11 @@ pub(super) struct Reminder {
     /// When the wait of a reminder began that [may run early](crate::Context::remind_by).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) began: Option<u64>,
+    /// With `tracestate`, the trace that the job continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) traceparent: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tracestate: Option<String>,
 }
 
 /// A call in the outbox.
@@ -150,7 +155,15 @@ impl Record {
 
 impl Reminder {
     pub(super) fn at(due: u64) -> Self {
-        Self { due: due.clamp(DUE_NOW, DUE_MAX), failures: 0, since: None, error: None, began: None }
+        Self {
+            due: due.clamp(DUE_NOW, DUE_MAX),
+            failures: 0,
+            since: None,
+            error: None,
+            began: None,
+            traceparent: None,
+            tracestate: None,
+        }
     }
 
     /// Whether this is a backoff or a lease that a backward step of the clock has extended.

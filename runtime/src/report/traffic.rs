@@ -178,7 +178,7 @@ pub struct Tapped {
     pub node: String,
     /// `ok`, `service_error`, or the reason of the failure.
     pub status: String,
-    /// The explanation of the failure.
+    /// The explanation of the failure, or a summary such as `GET /orders: 404`.
     pub detail: String,
     /// The duration of all attempts together, in microseconds.
     pub duration_us: u64,

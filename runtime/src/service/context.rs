@@ -340,7 +340,8 @@ impl Context {
     /// `qmesh trace ID` shows the trace. Log the id to link a log line to its call.
     #[must_use]
     pub fn trace_id(&self) -> Option<String> {
-        self.conditions.head.trace.id()
+        // A reminder has no call, but runs in a trace.
+        self.conditions.head.trace.id().or_else(|| Trace::inherited().id())
     }
 
     /// Returns the key of the call, or of the entity that serves it. Empty if there is no key.

@@ -71,9 +71,9 @@ pub struct RawCall {
     pub arguments: Bytes,
     /// The caller's stream, if the method takes one.
     pub upload: Option<Receiver<Bytes>>,
-    /// The header `traceparent` for requests that leave the mesh, if the call is traced.
+    /// The header `traceparent` for requests that leave the mesh, if the call has an OpenTelemetry span.
     pub traceparent: Option<String>,
-    /// The header `tracestate` of that trace.
+    /// The header `tracestate`. A trace that only the nodes retain has just this header.
     pub tracestate: Option<String>,
     trace: Trace,
 }
@@ -107,11 +107,11 @@ pub enum RawServerError {
 }
 
 impl RawCall {
-    /// Like the fields `traceparent` and `tracestate`, for a program that calls into the mesh again. If it copies
-    /// these headers, its calls appear below this one in `qmesh trace`, also without an exporter.
+    /// The fields `traceparent` and `tracestate`, as the call arrived with them. If a program copies these headers
+    /// to its calls into the mesh, they appear below this one in `qmesh trace`, also without an exporter.
     #[must_use]
     pub fn resumable_trace(&self) -> (Option<String>, Option<String>) {
-        self.trace.resumable_headers()
+        self.trace.w3c_headers()
     }
 }
 

@@ -25,7 +25,9 @@ use crate::{
             trace::{SpanKind, TraceContextExt as _},
         },
         recorder::{RetentionDecision, TracePosition},
+        server::value_of,
         span::{Span, SpanParent},
+        summary::CallSummary,
         trace::{Attempts, Trace, TraceContext, Unsampled, is_decided},
         tracer::{Decided, Tracer},
         watch::WatchedCall,
@@ -43,6 +45,8 @@ pub(crate) struct RecordedCall {
     watched_call: Option<Arc<WatchedCall>>,
     /// Set if the node's history measures the call.
     sample: Option<Sample>,
+    /// The text of its [`CallSummary`], or empty.
+    summary: String,
 }
 
 /// The span of one attempt of a recorded call.
@@ -133,7 +137,13 @@ pub(crate) fn begin(
     let is_recorded = span.is_some() || measured.is_some();
     CallTrace {
         trace,
-        recorded: is_recorded.then(|| RecordedCall { span, measured, watched_call: None, sample: None }),
+        recorded: is_recorded.then(|| RecordedCall {
+            span,
+            measured,
+            watched_call: None,
+            sample: None,
+            summary: String::new(),
+        }),
     }
 }
 
@@ -149,7 +159,11 @@ pub(crate) fn begin_on_behalf(
         Trace::Undecided => begin(telemetry, target, CallShape::Call, metered, telemetry.retention()),
         Trace::Of(trace) if telemetry.tracer().is_some() => {
             let _attached = trace.span_parent.clone().into_context().attach();
-            begin(telemetry, target, CallShape::Call, metered, RetentionDecision::Inherits)
+            // The nodes also retain a trace that the caller's own sampler has declined.
+            let is_new = trace.span_parent.position().is_none()
+                && telemetry.retention() == RetentionDecision::StartsTrace;
+            let retention = if is_new { RetentionDecision::StartsTrace } else { RetentionDecision::Inherits };
+            begin(telemetry, target, CallShape::Call, metered, retention)
         }
         Trace::Unsampled | Trace::Of(_) => {
             let CallTrace { recorded, .. } =
@@ -270,6 +284,22 @@ impl RecordedCall {
         }
     }
 
+    /// Adds the caller's own description to the call's span, and to its taps if they may show it to every member.
+    pub(crate) fn summarize(&mut self, summarize: &dyn Fn() -> CallSummary, is_shown: &dyn Fn() -> bool) {
+        if self.span.is_none() && self.watched_call.is_none() {
+            return;
+        }
+        let CallSummary { text, attributes } = summarize();
+        if let Some(watched_call) = self.watched_call.as_ref().filter(|_| is_shown()) {
+            watched_call.set_summary(&text);
+        }
+        self.summary = text;
+        let Some(span) = &mut self.span else { return };
+        for (name, value) in &attributes {
+            span.set(name, value_of(value));
+        }
+    }
+
     /// Records the duration in other metrics than those that the call has started with.
     pub(crate) fn measure_in(&mut self, other: Arc<CallMetrics>) {
         if let Some((_, metrics, _)) = &mut self.measured {
@@ -298,7 +328,7 @@ impl RecordedCall {
         }
         let Some(mut span) = self.span.take() else { return };
         match status {
-            Ok(status) => span.end(status, Moment::now()),
+            Ok(status) => span.end_with_cause(status, &self.summary, Moment::now()),
             Err(failure) => {
                 if let Some(node) = failure.endpoint() {
                     span.set(names::PEER, node.to_owned());

@@ -11,14 +11,11 @@ use crate::{
         client::{TraceDecision, decide_sampling},
         moment::Moment,
         names::{self, Status},
-        open_telemetry::{
-            Context, KeyValue,
-            trace::{SpanKind, TraceContextExt as _},
-        },
+        open_telemetry::{Context, KeyValue, trace::SpanKind},
         parent::{TraceParent, Within},
         recorder::RetentionDecision,
         span::{Span, SpanParent},
-        trace::Trace,
+        trace::Unsampled,
         tracer::NewSpan,
     },
 };
@@ -78,32 +75,19 @@ impl<'a> MessageOperation<'a> {
 
     /// Starts the span, if there is a trace to continue.
     pub(crate) fn begin(self, telemetry: &Telemetry, node: &str) -> Option<MessageSpan> {
-        let (current, created) = (TraceParent::current().into_span(), self.created.clone().into_span());
-        let (span_parent, links) = match self.kind {
+        let is_creation = self.created.is_none();
+        let (parent, links) = match self.kind {
+            OperationType::Send | OperationType::Settle if TraceParent::resumable().is_none() => return None,
             OperationType::Send | OperationType::Settle => {
-                (current.map(|_| SpanParent::of(Context::current()))?, [created, None])
+                (Context::current(), [self.created.into_span(), None])
             }
             OperationType::Receive | OperationType::Process => {
-                let context = Context::new().with_remote_span_context(created.clone()?);
-                (SpanParent::of(context), [created, current])
+                let links = [self.created.clone().into_span(), TraceParent::current().into_span()];
+                (self.created.context()?, links)
             }
-        };
-        let recorded = telemetry.tracer().and_then(|tracer| {
-            match decide_sampling(
-                tracer,
-                &span_parent.context,
-                span_parent.retained,
-                RetentionDecision::Inherits,
-            ) {
-                TraceDecision::Recorded(span_parent, is_exported) => Some((tracer, span_parent, is_exported)),
-                TraceDecision::Inherited | TraceDecision::Unsampled | TraceDecision::Unrecorded(_) => None,
-            }
-        });
-        let Some((tracer, span_parent, is_exported)) = recorded else {
-            return Some(MessageSpan { span: Span::new(span_parent, None, None), failed: None });
         };
         let (operation_type, kind) = match self.kind {
-            OperationType::Send if links[0].is_none() => ("send", SpanKind::Producer),
+            OperationType::Send if is_creation => ("send", SpanKind::Producer),
             OperationType::Send => ("send", SpanKind::Client),
             OperationType::Receive => ("receive", SpanKind::Client),
             OperationType::Process => ("process", SpanKind::Consumer),
@@ -116,7 +100,7 @@ impl<'a> MessageOperation<'a> {
             links: links.into_iter().flatten().collect(),
             since: Moment::now(),
         };
-        let mut span = tracer.start(new, &span_parent, is_exported);
+        let mut span = start_below(telemetry, parent, RetentionDecision::Inherits, new);
         span.set(names::MESSAGING_SYSTEM, names::SYSTEM);
         span.set(names::OPERATION_NAME, self.name);
         span.set(names::OPERATION_TYPE, operation_type);
@@ -135,29 +119,20 @@ impl MessageSpan {
         name: &dyn Display,
         parent: &TraceParent,
     ) -> Option<Self> {
-        let Trace::Of(trace) = parent.clone().into_trace() else { return None };
-        let SpanParent { context, retained } = &trace.span_parent;
-        let span = if let Some(tracer) = telemetry.tracer()
-            && let TraceDecision::Recorded(parent, is_exported) =
-                decide_sampling(tracer, context, *retained, RetentionDecision::Inherits)
-        {
-            let (name, attributes) =
-                (name.to_string().into(), vec![KeyValue::new(names::NODE, node.to_owned())]);
-            tracer.start(
-                NewSpan { name, attributes, ..NewSpan::internal("", Moment::now()) },
-                &parent,
-                is_exported,
-            )
-        } else {
-            Span::new(trace.span_parent.clone(), None, None)
+        let parent = parent.clone().context()?;
+        let new = NewSpan {
+            name: name.to_string().into(),
+            attributes: vec![KeyValue::new(names::NODE, node.to_owned())],
+            ..NewSpan::internal("", Moment::now())
         };
+        let span = start_below(telemetry, parent, RetentionDecision::Inherits, new);
         Some(Self { span, failed: None })
     }
 
     /// Returns this span as a trace parent, for message headers or another process.
     #[must_use]
     pub fn as_parent(&self) -> TraceParent {
-        TraceParent::of(&self.span.as_parent().context)
+        TraceParent::of(self.span.as_parent())
     }
 
     /// Runs `work` so that its calls and messages are children of this span.
@@ -170,6 +145,25 @@ impl MessageSpan {
         let status = failure.map_or(Status::ServiceError, |failure| Status::Failed(failure.reason()));
         self.span.set(names::ERROR_TYPE, status.code());
         self.failed = Some(status);
+    }
+}
+
+/// Starts a span for work that is not a call. If this node does not record the trace, the span only propagates it.
+pub(super) fn start_below(
+    telemetry: &Telemetry,
+    parent: Context,
+    retention: RetentionDecision,
+    new: NewSpan,
+) -> Span {
+    let parent = SpanParent::of(parent);
+    let Some(tracer) = telemetry.tracer() else { return Span::new(parent, None, None) };
+    match decide_sampling(tracer, &parent.context, parent.retained, retention) {
+        TraceDecision::Recorded(parent, is_exported) => tracer.start(new, &parent, is_exported),
+        TraceDecision::Unrecorded(parent) => Span::new(parent, None, None),
+        TraceDecision::Unsampled => {
+            Span::new(SpanParent::of(parent.context.with_value(Unsampled)), None, None)
+        }
+        TraceDecision::Inherited => Span::new(parent, None, None),
     }
 }
 

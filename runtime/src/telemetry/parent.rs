@@ -1,5 +1,5 @@
-//! Continues traces that started outside the mesh, for example in an HTTP request, using the `traceparent`
-//! header of [W3C's Trace Context](https://www.w3.org/TR/trace-context/).
+//! The trace context as the headers of [W3C's Trace Context](https://www.w3.org/TR/trace-context/). It has this
+//! form wherever it is not part of a call: in HTTP requests, messages, outboxes, reminders, workflows and workers.
 
 use std::{
     pin::Pin,
@@ -13,7 +13,10 @@ use crate::{
             Context,
             trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags, TraceId, TraceState},
         },
-        trace::Trace,
+        recorder::TracePosition,
+        span::SpanParent,
+        state_entry::{self, StateEntry},
+        trace::{Trace, Unsampled},
     },
 };
 
@@ -30,7 +33,12 @@ use crate::{
 /// assert_eq!(TraceParent::from("0af7651916cd43dd").trace_id(), None);
 /// ```
 #[derive(Clone, Debug, Default)]
-pub struct TraceParent(Option<SpanContext>);
+pub struct TraceParent {
+    /// OpenTelemetry's span, with the application's sampling decision.
+    span: Option<SpanContext>,
+    /// The position in the trace that the nodes retain.
+    retained: Option<StateEntry>,
+}
 
 /// The future that [`within`] returns.
 #[must_use = "a future does nothing until it is awaited"]
@@ -44,6 +52,8 @@ pub struct Within<F> {
 const TRACEPARENT_LENGTH: usize = 55;
 /// The known flags: sampled, and random trace id.
 const KNOWN_FLAGS: u8 = 0b11;
+/// Maximum entries of `tracestate`, by W3C. Further ones are dropped from the end.
+const STATE_ENTRIES_MAX: usize = 32;
 
 /// Runs `work` so that all its calls, through any client, belong to the trace of `parent`.
 ///
@@ -77,32 +87,62 @@ impl TraceParent {
     #[must_use]
     #[inline]
     pub fn current() -> Self {
-        Context::map_current(Self::of)
+        Context::map_current(|context| Self { span: span_of(context), retained: None })
     }
 
     /// Like [`current`](Self::current), but also for a trace that only the flight recorders have. Store its
     /// [`headers`](Self::headers) to continue the trace later, on any node.
     #[must_use]
+    #[inline]
     pub fn resumable() -> Self {
-        let (parent, state) = Trace::inherited().resumable_headers();
-        Self::from(parent.as_ref()).tracestate(&state)
+        Context::map_current(|context| Self::at(context, context.get().copied()))
     }
 
     /// Returns `true` if there is no trace to continue.
     #[must_use]
     pub const fn is_none(&self) -> bool {
-        self.0.is_none()
+        self.span.is_none() && self.retained.is_none()
     }
 
-    /// Returns the headers that propagate the trace: `traceparent`, and `tracestate` if there is a state.
-    /// Empty if there is no trace.
+    /// Returns the headers that propagate the trace: `traceparent` and `tracestate`, or one of them. Empty if
+    /// there is no trace.
+    ///
+    /// A trace that only the flight recorders have gets just a `tracestate`, because a `traceparent` would
+    /// decide whether its receiver samples.
     pub fn headers(&self) -> impl Iterator<Item = (&'static str, String)> + use<> {
-        let headers = self.0.as_ref().map(|span| {
-            let flags = span.trace_flags().to_u8();
-            let parent = format!("00-{}-{}-{flags:02x}", span.trace_id(), span.span_id());
-            [("traceparent", parent), ("tracestate", span.trace_state().header())]
+        let (parent, state) = self.header_values();
+        parent.map(|it| ("traceparent", it)).into_iter().chain(state.map(|it| ("tracestate", it)))
+    }
+
+    /// Returns the values of the [headers](Self::headers) `traceparent` and `tracestate`.
+    #[must_use]
+    pub fn header_values(&self) -> (Option<String>, Option<String>) {
+        let span = self.span.as_ref();
+        let parent = span.map(|span| {
+            format!("00-{}-{}-{:02x}", span.trace_id(), span.span_id(), span.trace_flags().to_u8())
         });
-        headers.into_iter().flatten().filter(|(_, value)| !value.is_empty())
+        let mut state = span.map(|span| span.trace_state().header()).unwrap_or_default();
+        if let Some(entry) = self.retained {
+            let mut entries = entry.text(span.map(SpanContext::trace_id));
+            for other in other_entries(&state).take(STATE_ENTRIES_MAX - 1) {
+                entries.push(',');
+                entries.push_str(other);
+            }
+            state = entries;
+        }
+        (parent, Some(state).filter(|state| !state.is_empty()))
+    }
+
+    /// Like [`header_values`](Self::header_values), but a trace that only the flight recorders have gets a
+    /// placeholder as its `traceparent`, which repeats the ids in its `tracestate`. This is for receivers that
+    /// keep such a value from their sampler. The mesh ignores it when both headers return.
+    #[must_use]
+    pub fn header_values_with_placeholder(&self) -> (Option<String>, Option<String>) {
+        let (parent, state) = self.header_values();
+        let placeholder = |StateEntry { position, is_declined }| {
+            format!("00-{}-{}-0{}", position.trace, position.span, u8::from(!is_declined))
+        };
+        (parent.or_else(|| self.retained.map(placeholder)), state)
     }
 
     /// Reads `traceparent` and `tracestate` from headers. Header names are case-insensitive.
@@ -115,18 +155,21 @@ impl TraceParent {
                 state.push(value);
             }
         }
-        parent.map(|parent| Self::from(parent).tracestate(state)).unwrap_or_default()
+        Self::from(parent).tracestate(state)
+    }
+
+    pub(super) fn of(parent: &SpanParent) -> Self {
+        Self::at(&parent.context, parent.retained)
     }
 
     #[inline]
-    pub(super) fn of(context: &Context) -> Self {
-        let span = context.span();
-        let span = span.span_context();
-        Self(span.is_valid().then(|| span.clone()))
+    fn at(context: &Context, position: Option<TracePosition>) -> Self {
+        let entry = |position| StateEntry { position, is_declined: context.get::<Unsampled>().is_some() };
+        Self { span: span_of(context), retained: position.filter(|it| it.span != SpanId::INVALID).map(entry) }
     }
 
     pub(super) fn into_span(self) -> Option<SpanContext> {
-        self.0
+        self.span
     }
 
     /// Adds vendor-specific trace state from all values of the `tracestate` header, in order. Invalid values
@@ -137,18 +180,29 @@ impl TraceParent {
         H: AsRef<[u8]> + ?Sized + 'a,
     {
         let texts: Vec<_> = headers.into_iter().filter_map(|header| text(header.as_ref())).collect();
-        let state: TraceState = texts.join(",").parse().unwrap_or_default();
-        Self(
-            self.0.map(|span| {
-                SpanContext::new(span.trace_id(), span.span_id(), span.trace_flags(), true, state)
-            }),
-        )
+        self.with_state(&texts.join(","))
+    }
+
+    fn with_state(self, state: &str) -> Self {
+        let value = state.split(',').find_map(|entry| entry.trim().strip_prefix(state_entry::PREFIX));
+        let trace = self.span.as_ref().map(SpanContext::trace_id);
+        let retained = value.and_then(|value| StateEntry::parse(value, trace)).or(self.retained);
+        let is_placeholder = |span: &SpanContext| {
+            value.is_some_and(|value| value.starts_with(&format!("{}-{}", span.trace_id(), span.span_id())))
+        };
+        let span = self.span.filter(|span| !is_placeholder(span)).map(|span| {
+            let others: Vec<_> = other_entries(state).collect();
+            let others: TraceState = others.join(",").parse().unwrap_or_default();
+            SpanContext::new(span.trace_id(), span.span_id(), span.trace_flags(), true, others)
+        });
+        Self { span, retained }
     }
 
     /// Returns the trace id as 32 hexadecimal digits, or `None` if a new trace will start.
     #[must_use]
     pub fn trace_id(&self) -> Option<String> {
-        self.0.as_ref().map(|span| span.trace_id().to_string())
+        let retained = self.retained.map(|entry| entry.position.trace);
+        self.span.as_ref().map(SpanContext::trace_id).or(retained).map(|trace| trace.to_string())
     }
 
     fn read(header: &[u8]) -> Option<Self> {
@@ -166,17 +220,36 @@ impl TraceParent {
         let span = SpanId::from(u64::try_from(hex(span, 16)?).ok()?);
         let flags = TraceFlags::new(u8::try_from(hex(flags, 2)?).ok()? & KNOWN_FLAGS);
         let span = SpanContext::new(trace, span, flags, true, TraceState::NONE);
-        span.is_valid().then_some(Self(Some(span)))
+        span.is_valid().then_some(Self { span: Some(span), retained: None })
     }
 
-    fn context(self) -> Option<Context> {
-        Some(Context::new().with_remote_span_context(self.0?))
+    /// The context in which the trace continues, if there is a trace.
+    pub(super) fn context(self) -> Option<Context> {
+        let context = match (self.span, self.retained) {
+            (None, None) => return None,
+            (Some(span), _) => Context::new().with_remote_span_context(span),
+            (None, Some(entry)) if entry.is_declined => Context::new().with_value(Unsampled),
+            (None, Some(_)) => Context::new(),
+        };
+        Some(SpanParent { context, retained: self.retained.map(|entry| entry.position) }.into_context())
     }
 
     /// The trace of a call with this parent.
     pub(crate) fn into_trace(self) -> Trace {
-        self.context().map_or(Trace::Undecided, Trace::resumed)
+        self.context().map_or(Trace::Undecided, |context| Trace::of(SpanParent::of(context), None))
     }
+}
+
+#[inline]
+fn span_of(context: &Context) -> Option<SpanContext> {
+    let span = context.span();
+    let span = span.span_context();
+    span.is_valid().then(|| span.clone())
+}
+
+/// The entries of a `tracestate`, except for qmesh's own.
+fn other_entries(state: &str) -> impl Iterator<Item = &str> {
+    state.split(',').map(str::trim).filter(|it| !it.is_empty() && !it.starts_with(state_entry::PREFIX))
 }
 
 /// A header's value as a trimmed string.
@@ -185,7 +258,7 @@ fn text(header: &[u8]) -> Option<&str> {
 }
 
 /// Parses exactly `length` lower-case hexadecimal digits.
-fn hex(digits: &str, length: usize) -> Option<u128> {
+pub(super) fn hex(digits: &str, length: usize) -> Option<u128> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     let is_number = digits.len() == length && digits.bytes().all(is_digit);
     is_number.then(|| u128::from_str_radix(digits, 16).ok()).flatten()
@@ -245,7 +318,7 @@ mod tests {
         ] {
             let parent = TraceParent::from(&header);
             assert_eq!(parent.trace_id().as_deref(), Some(TRACE), "{header}");
-            let flags = parent.0.unwrap().trace_flags();
+            let flags = parent.span.unwrap().trace_flags();
             assert!(flags.is_sampled() && flags.to_u8() == 1, "{header}");
         }
         let wrong = [
@@ -274,9 +347,31 @@ mod tests {
     #[test]
     fn tracestate_values_are_joined_and_invalid_ones_skipped() {
         let parent = || TraceParent::from(&format!("00-{TRACE}-b7ad6b7169203331-01"));
-        let state = |parent: TraceParent| parent.0.unwrap().trace_state().header();
+        let state = |parent: TraceParent| parent.span.unwrap().trace_state().header();
         assert_eq!(state(parent().tracestate(["a=1,b=2", "c=3"])), "a=1,b=2,c=3");
         assert_eq!(state(parent().tracestate(["no state"])), "");
         assert_eq!(state(parent().tracestate(None::<&str>)), "");
+    }
+
+    #[test]
+    fn the_position_in_a_retained_trace_travels_in_tracestate_alone() {
+        let parent = format!("00-{TRACE}-b7ad6b7169203331-00");
+        let other = "1".repeat(32);
+        for (parent, state) in [
+            (None, format!("qmesh={TRACE}-00f067aa0ba902b7")),
+            (None, format!("qmesh={TRACE}-00f067aa0ba902b7-00")),
+            (Some(parent.clone()), "qmesh=00f067aa0ba902b7,a=1".to_owned()),
+            (Some(parent), format!("qmesh={other}-00f067aa0ba902b7,a=1")),
+        ] {
+            let read = TraceParent::from(parent.as_ref()).tracestate([&state]);
+            assert_eq!(read.trace_id().as_deref(), Some(TRACE));
+            let (with_placeholder, same_state) = read.header_values_with_placeholder();
+            assert!(with_placeholder.is_some());
+            let returned = TraceParent::from(with_placeholder.as_ref()).tracestate(&same_state);
+            assert_eq!(returned.into_trace().w3c_headers(), (parent, Some(state)));
+        }
+        for state in ["qmesh=00f067aa0ba902b7", "qmesh=", "qmesh=-", &format!("qmesh={TRACE}-{:016}", 0)] {
+            assert!(TraceParent::default().tracestate([state]).is_none(), "{state}");
+        }
     }
 }

@@ -131,6 +131,11 @@ impl Recorder {
         }
     }
 
+    /// Decides whether work without a caller, such as a reminder, starts a recorded trace.
+    pub(crate) fn admits_trace(&self) -> bool {
+        self.new_traces.take()
+    }
+
     /// Returns the position of a new child span of `parent_position`. If that is `None`, returns the position
     /// of the root span of a new trace.
     pub(crate) fn child_position(&self, parent_position: Option<TracePosition>) -> TracePosition {

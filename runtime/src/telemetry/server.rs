@@ -218,7 +218,7 @@ fn status_of(ended: HandlerEnd, is_one_way: bool, notes: Option<&HandlerNotes>) 
     }
 }
 
-fn value_of(value: &AttributeValue) -> Value {
+pub(super) fn value_of(value: &AttributeValue) -> Value {
     match value {
         AttributeValue::Text(text) => text.clone().into(),
         AttributeValue::Number(number) => (*number).into(),

@@ -85,10 +85,6 @@ pub(crate) struct Attempts {
     pub(crate) count: AtomicU32,
 }
 
-/// The key in `tracestate` of the latest span that the nodes retain.
-const STATE_KEY: &str = "qmesh";
-/// Maximum entries of `tracestate`, by W3C. Further ones are dropped from the end.
-const STATE_ENTRIES_MAX: usize = 32;
 /// The size of a trace id, a span id and the flags, in bytes.
 const IDS_BYTES: usize = 16 + 8 + 1;
 /// The budget in bytes for a call's trace state and baggage, reduced by [`METADATA_ENTRY_BYTES`] for each
@@ -131,60 +127,10 @@ impl Trace {
         Self::of(SpanParent::of(Context::current()), None)
     }
 
-    /// W3C's headers `traceparent` and `tracestate`, for a request that leaves the mesh. A trace that is only
-    /// retained by nodes is marked as not sampled.
+    /// W3C's headers `traceparent` and `tracestate`, with which the trace continues elsewhere or later.
     pub(crate) fn w3c_headers(&self) -> (Option<String>, Option<String>) {
         let Self::Of(trace) = self else { return (None, None) };
-        let span = TraceParent::of(&trace.span_parent.context);
-        if span.is_none() {
-            let retained = trace.span_parent.retained.filter(|retained| retained.span != SpanId::INVALID);
-            return (retained.map(|retained| format!("00-{}-{}-00", retained.trace, retained.span)), None);
-        }
-        let mut values = span.headers().map(|(_, value)| value);
-        (values.next(), values.next())
-    }
-
-    /// Like [`w3c_headers`](Self::w3c_headers), but a call with these headers continues a retained trace.
-    pub(crate) fn resumable_headers(&self) -> (Option<String>, Option<String>) {
-        let (parent, state) = self.w3c_headers();
-        let Self::Of(trace) = self else { return (parent, state) };
-        let SpanParent { context, retained } = &trace.span_parent;
-        let Some(TracePosition { trace, span, .. }) = retained.filter(|it| it.span != SpanId::INVALID) else {
-            return (parent, state);
-        };
-        if !is_decided(context) {
-            // "Not sampled" would turn off the program's own tracing.
-            return (Some(format!("00-{trace}-{span}-01")), Some(format!("{STATE_KEY}={span}")));
-        }
-        let others = state
-            .iter()
-            .flat_map(|state| state.split(','))
-            .filter(|it| it.split('=').next() != Some(STATE_KEY));
-        (
-            parent,
-            Some(
-                others
-                    .take(STATE_ENTRIES_MAX - 1)
-                    .fold(format!("{STATE_KEY}={span}"), |all, it| all + "," + it),
-            ),
-        )
-    }
-
-    /// The trace of a request from outside the mesh, which may have [resumable headers](Self::resumable_headers).
-    pub(crate) fn resumed(context: Context) -> Self {
-        let retained = {
-            let parent = context.span();
-            let (trace, state) =
-                (parent.span_context().trace_id(), parent.span_context().trace_state().header());
-            let span = state.split(',').find_map(|entry| entry.strip_prefix(STATE_KEY)?.strip_prefix('='));
-            let span = span.and_then(|span| u64::from_str_radix(span, 16).ok());
-            span.map(|span| TracePosition {
-                trace,
-                span: SpanId::from_bytes(span.to_be_bytes()),
-                is_local: false,
-            })
-        };
-        Self::of(SpanParent { context, retained }, None)
+        TraceParent::of(&trace.span_parent).header_values()
     }
 
     /// The trace id as a string, if there is one.

@@ -30,4 +30,5 @@ mod kind {
     pub(super) const CREDIT: u64 = 11;
     pub(super) const PING: u64 = 12;
     pub(super) const PONG: u64 = 13;
+    pub(super) const LOG: u64 = 14;
 }

@@ -113,7 +113,7 @@ impl Version {
         });
         let invocation = Invocation {
             target: Target::Method(number),
-            context: context(cx, call.resumable_trace()),
+            context: context(cx),
             state: loaded.as_ref().map(|(version, state)| (*version, &**state)),
             arguments: &arguments,
         };
@@ -198,7 +198,7 @@ impl Version {
         let loaded = self.load(state, format)?;
         let invocation = Invocation {
             target: Target::Reminder(name),
-            context: context(cx, trace_headers(&TraceParent::current())),
+            context: context(cx),
             state: loaded.as_ref().map(|(version, state)| (*version, &**state)),
             arguments: &NIL,
         };
@@ -291,10 +291,8 @@ fn state_converter(contract: &Contract) -> Converter<'_> {
     contract.converter(&contract.methods()[0]).with_codec(Codec::Exact)
 }
 
-fn context(
-    cx: &Context,
-    (traceparent, tracestate): (Option<String>, Option<String>),
-) -> InvocationContext<'_> {
+fn context(cx: &Context) -> InvocationContext<'_> {
+    let (traceparent, tracestate) = TraceParent::resumable().header_values_with_placeholder();
     InvocationContext {
         caller: cx.caller().to_string(),
         on_behalf_of: cx.on_behalf_of().map(ToString::to_string),
@@ -304,12 +302,6 @@ fn context(
         tracestate,
         metadata: (!cx.metadata().is_empty()).then(|| cx.metadata().iter().collect()),
     }
-}
-
-/// The headers `traceparent` and `tracestate`.
-pub(crate) fn trace_headers(trace: &TraceParent) -> (Option<String>, Option<String>) {
-    let header = |wanted| trace.headers().find(|(name, _)| *name == wanted).map(|(_, value)| value);
-    (header("traceparent"), header("tracestate"))
 }
 
 fn bad_result(why: ConvertError) -> Failure {

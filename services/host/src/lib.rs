@@ -6,6 +6,7 @@
 //! # Modules, in reading order
 //! - `pack`, `frame`: the protocol's encoding. Pure
 //! - `definition`: the description and the contract of a service that a worker offers. Pure
+//! - `log`: a worker's log records
 //! - `worker`: one connection, with its open calls and streams
 //! - `pool`: chooses among the workers of a service
 //! - `catalog`, `calls`: a worker's calls into the mesh
@@ -22,6 +23,7 @@ mod frame;
 pub mod fuzzing;
 mod handler;
 mod host;
+mod log;
 mod members;
 mod messages;
 mod operations;

@@ -8,7 +8,7 @@ use qmesh::{
     Backoff, ErrorCode as _, Failure, NodeRef, Outcome, Reason,
     outside::DrainHold,
     raw::ServeError,
-    trace::{TraceParent, within},
+    trace::{MessageOperation, OperationType, TraceParent},
 };
 use qmesh_services::{
     mailbox::{self, Deliveries, Delivery, MailboxError, Mailboxes, Receive},
@@ -19,7 +19,6 @@ use tokio::{sync::OnceCell, time::sleep};
 
 use crate::{
     frame::{Answer, Invocation, InvocationContext, Target},
-    handler::trace_headers,
     pack::{Number, encode},
     pool::Offer,
     worker::Open,
@@ -323,10 +322,22 @@ async fn notify_all(
             Item::Message(message) => {
                 let arguments = encode(&topic_message(&message, missed, interrupted));
                 (missed, interrupted) = (0, false);
-                // The worker logs the failure of its handler.
-                drop(within(message.trace_parent(), invoke(offer, message.publisher(), &arguments)).await);
+                notify(offer, &message, &arguments).await;
             }
         }
+    }
+}
+
+/// Runs a subscriber's handler. The worker logs its failure.
+async fn notify(offer: &Arc<Offer>, message: &topics::Message, arguments: &[u8]) {
+    let operation = MessageOperation::new(OperationType::Process, "process", message.topic());
+    let span = offer.worker.node.message_span(operation.created(message.trace_parent()));
+    let invoking = invoke(offer, message.publisher(), arguments);
+    let Some(mut span) = span else { return drop(invoking.await) };
+    match span.within(invoking).await {
+        Ok(Answer::Reply { .. }) => {}
+        Ok(Answer::Error { .. }) => span.fail(None),
+        Ok(Answer::Failed(failure)) | Err(failure) => span.fail(Some(&failure)),
     }
 }
 
@@ -344,7 +355,7 @@ fn topic_message(message: &topics::Message, missed: u32, interrupted: bool) -> T
 
 /// Runs a handler for a message, within the current trace.
 async fn invoke(offer: &Arc<Offer>, sender: &str, arguments: &[u8]) -> Result<Answer, Failure> {
-    let (traceparent, tracestate) = trace_headers(&TraceParent::current());
+    let (traceparent, tracestate) = TraceParent::resumable().header_values_with_placeholder();
     let context =
         InvocationContext { caller: sender.to_owned(), traceparent, tracestate, ..Default::default() };
     let invocation = Invocation { target: Target::Method(0), context, state: None, arguments };

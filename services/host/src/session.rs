@@ -152,6 +152,7 @@ impl Session {
                 WorkerFrame::End(id, failure) => worker.receive(id, failure.map_or(Ok(None), Err))?,
                 WorkerFrame::Credit(id, count) => worker.add_credit(id, count),
                 WorkerFrame::Pong => worker.pong(),
+                WorkerFrame::Log(id, record) => worker.log(id, *record),
                 WorkerFrame::Hello(_) | WorkerFrame::Cancel(_) => {
                     return Err(Malformed("the frame is out of place".to_owned()).into());
                 }
@@ -181,11 +182,10 @@ impl Session {
         };
         let upload = (options.upload == Some(true)).then(|| worker.incoming(id, &mut open));
         let work = if service.is_empty() {
-            let trace =
-                options.traceparent.as_ref().map(|it| TraceParent::from(it).tracestate(&options.tracestate));
+            let trace = TraceParent::from(options.traceparent.as_ref()).tracestate(&options.tracestate);
             open.bind(async move {
                 let running = operations.run(&method, &arguments);
-                responder.finish(within(trace.unwrap_or_else(TraceParent::current), running).await);
+                responder.finish(within(trace, running).await);
             })
         } else {
             let request = Request { service, method, options, arguments, upload };

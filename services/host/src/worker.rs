@@ -19,6 +19,7 @@ use tokio::{
 
 use crate::{
     frame::{Answer, Hello, HostFrame, Invocation, Language, WINDOW},
+    log::Record,
     pack::{Malformed, Parsed},
 };
 
@@ -26,6 +27,8 @@ use crate::{
 pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// A worker that has not answered a ping for this long gets no further calls.
 const LAG_MAX: Duration = Duration::from_secs(1);
+/// Maximum log records that wait for one handler's task. Further ones are emitted without its service and method.
+const WAITING_RECORDS_MAX: usize = 64;
 
 /// A call of a handler, which that handler polls.
 pub(crate) type Nested = BoxFuture<'static, ()>;
@@ -73,6 +76,7 @@ struct Handler {
 struct HandlerInbox {
     answer: Option<Answer>,
     nested: Vec<Nested>,
+    records: Vec<Record>,
     is_cancelled: bool,
 }
 
@@ -245,8 +249,7 @@ impl Worker {
 
     /// Runs a call within the handler `parent`, or on its own if that has been answered.
     pub(crate) fn run_within(&self, parent: Option<u64>, call: Nested) {
-        let handler =
-            parent.and_then(|id| self.with_call(id, |call| Some(Arc::clone(&call.handler.as_ref()?.0))));
+        let handler = parent.and_then(|id| self.handler(id));
         let Some(handler) = handler else { return drop(self.node.spawn_named("workers/calls", call)) };
         let mut inbox = handler.inbox.lock();
         if inbox.is_cancelled {
@@ -256,6 +259,24 @@ impl Worker {
         inbox.nested.push(call);
         drop(inbox);
         handler.waker.wake();
+    }
+
+    /// Emits a log record within the handler `id`, or on its own if that has ended.
+    pub(crate) fn log(&self, id: u64, record: Record) {
+        let Some(handler) = self.handler(id) else { return record.emit_detached() };
+        let mut inbox = handler.inbox.lock();
+        if inbox.is_cancelled || inbox.records.len() >= WAITING_RECORDS_MAX {
+            drop(inbox);
+            return record.emit_detached();
+        }
+        inbox.records.push(record);
+        drop(inbox);
+        handler.waker.wake();
+    }
+
+    /// The handler of an invocation that has not been answered.
+    fn handler(&self, id: u64) -> Option<Arc<Handler>> {
+        self.with_call(id, |call| Some(Arc::clone(&call.handler.as_ref()?.0)))
     }
 
     /// Queues an item, or the end of a stream.
@@ -365,7 +386,9 @@ impl Running {
             self.handler.waker.register(cx.waker());
             let mut inbox = self.handler.inbox.lock();
             let (answer, nested) = (inbox.answer.take(), std::mem::take(&mut inbox.nested));
+            let records = std::mem::take(&mut inbox.records);
             drop(inbox);
+            records.iter().for_each(Record::emit);
             let was_idle = self.nested.is_empty();
             self.nested.extend(nested);
             while !self.nested.is_empty() && self.nested.poll_next_unpin(cx).is_ready() {}
@@ -404,7 +427,9 @@ impl Running {
         let mut inbox = self.handler.inbox.lock();
         let is_over = std::mem::replace(&mut inbox.is_cancelled, true) || inbox.answer.is_some();
         let _nested = std::mem::take(&mut inbox.nested);
+        let records = std::mem::take(&mut inbox.records);
         drop(inbox);
+        records.iter().for_each(Record::emit_detached);
         if !is_over {
             self.worker.send(&HostFrame::Cancel(self.id));
         }

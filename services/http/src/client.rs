@@ -30,6 +30,7 @@ use crate::{
     headers::{self, HEAD_BYTES_MAX},
     metrics::Metrics,
     problem::{not_sent, status_of},
+    telemetry::RequestLine,
     wire,
 };
 
@@ -163,7 +164,10 @@ impl Shared {
         // Queries and headers often hold secrets.
         let shown = || serde_json::json!({ "method": head.method.as_str(), "path": head.uri.path() });
         let malformed = || Failure::new(Outcome::Unknown, Reason::BadReply, "the response is malformed");
-        let (reply, rest) = method.call(call, shown).await;
+        let summarize = |reply: Option<&Bytes>| {
+            RequestLine(head.method.clone(), head.uri.clone()).summary(reply.and_then(wire::status))
+        };
+        let (reply, rest) = method.call_summarized(call, shown, summarize).await;
         let reply = match reply {
             Ok(RawAnswer { body: RawBody::Value(value), .. })
             | Err(RawError::Service(OwnError { value, .. })) => value,

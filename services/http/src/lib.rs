@@ -48,6 +48,7 @@ mod proxy;
 mod router;
 mod service;
 mod sites;
+mod telemetry;
 mod upgrade;
 mod upstream;
 mod url;

@@ -11,6 +11,7 @@ use qmesh::{
         AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawContract, RawError, RawServer,
         RawServerError, RawService,
     },
+    trace::TraceParent,
 };
 use qmesh_ingress::{budget::Budget, headers::TIMEOUT};
 
@@ -22,6 +23,7 @@ use crate::{
     headers::{self, EVENT_STREAM},
     metrics::Metrics,
     problem::status_of,
+    telemetry::RequestLine,
     upgrade, wire,
 };
 
@@ -71,6 +73,8 @@ impl HttpService {
             .ok_or_else(|| {
                 Failure::new(Outcome::NotExecuted, Reason::BadArguments, "the request is malformed")
             })?;
+        let line = RequestLine(request.method().clone(), request.uri().clone());
+        line.trace_request(cx);
         let own = (contract::verb(request.method()) != call.method)
             .then(|| contract::method_name(request.method()));
         if let Some(denied) = contract::method_overrides(request.headers())
@@ -91,7 +95,7 @@ impl HttpService {
         let slot = Slot::reserve(&node, cx.caller(), &request, is_stream)?;
         let mut request = request.map(|body| slot.held_by(body));
         headers::keep_end_to_end(request.headers_mut(), is_upgrade);
-        describe_call(request.headers_mut(), cx, &call, is_streamed);
+        describe_call(request.headers_mut(), cx, is_streamed);
         let after_upgrade = is_upgrade.then(|| std::mem::take(request.body_mut()));
 
         let (head, mut body) = request.into_parts();
@@ -122,12 +126,13 @@ impl HttpService {
         if let Some(rest) = start.rest.take() {
             call.attach(cx, wire::send(slot.held_by(rest), &node, account())).map_err(bad_response)?;
         }
+        line.trace_response(cx, head.status);
         Ok((head.status, wire::encode_response(&head, &start)))
     }
 }
 
 /// Adds the caller, the trace context and the options. A streamed request has no fixed deadline.
-fn describe_call(headers: &mut HeaderMap, cx: &Context, call: &RawCall, is_streamed: bool) {
+fn describe_call(headers: &mut HeaderMap, cx: &Context, is_streamed: bool) {
     let mut set = |name, value: Option<String>| {
         if let Some(Ok(value)) = value.map(HeaderValue::try_from) {
             headers.insert(HeaderName::from_static(name), value);
@@ -138,7 +143,7 @@ fn describe_call(headers: &mut HeaderMap, cx: &Context, call: &RawCall, is_strea
     set("qmesh-key", Some(cx.key()).filter(|key| !key.is_empty()).map(str::to_owned));
     set(VERSION_KEY, cx.metadata().get(VERSION_KEY).map(str::to_owned));
     set(TIMEOUT, cx.remaining().filter(|_| !is_streamed).map(|time| time.as_millis().max(1).to_string()));
-    let (traceparent, tracestate) = call.resumable_trace();
+    let (traceparent, tracestate) = TraceParent::resumable().header_values();
     set("traceparent", traceparent);
     set("tracestate", tracestate);
 }
@@ -153,9 +158,11 @@ fn bad_response(what: impl fmt::Display) -> Failure {
     Failure::new(Outcome::Unknown, Reason::BadReply, format!("the response cannot be passed on: {what}"))
 }
 
-/// The code of a status that counts against the instance. 501 and 505 are about the request.
-const fn fault(status: StatusCode) -> Option<Code> {
+/// The code of a status that fails its call. 501 and 505 are about the request, so they do not count against the
+/// instance.
+const fn error_code(status: StatusCode) -> Option<Code> {
     match status.as_u16() {
+        501 | 505 => Some(Code::Unimplemented),
         502..=504 => Some(Code::Unavailable),
         500 | 506..600 => Some(Code::Internal),
         _ => None,
@@ -175,7 +182,7 @@ impl RawService for HttpService {
         let status = exchanged.as_ref().map_or_else(status_of, |(status, _)| *status);
         Metrics::of(&cx.node_ref()).server.count(cx.service(), verb, status, || true);
         let (_, value) = exchanged?;
-        match fault(status) {
+        match error_code(status) {
             None => Ok(RawBody::Value(value).into()),
             code => Err(OwnError {
                 value,

@@ -75,6 +75,11 @@ pub(crate) fn encode_response(head: &response::Parts, start: &Start) -> Bytes {
     Message { status, reason, interim, ..Message::new(&head.headers, start) }.into_bytes()
 }
 
+/// The status of an encoded response.
+pub(crate) fn status(response: &Bytes) -> Option<StatusCode> {
+    StatusCode::from_u16(Message::read(response.clone())?.status.try_into().ok()?).ok()
+}
+
 /// A hash of a request's path. Segments with digits are left out, since they are usually ids.
 pub(crate) fn route(request: Bytes) -> u64 {
     let Some(Message { target, .. }) = Message::read(request) else { return 0 };

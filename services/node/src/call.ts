@@ -81,7 +81,7 @@ export class Call {
       if (typeof this.args !== "object" || this.args === null || Array.isArray(this.args)) {
         throw new TypeError("the arguments must be an object with a field for each parameter");
       }
-      const trace = activeTrace() ?? (parent ? undefined : scope);
+      const trace = activeTrace(scope) ?? (parent ? undefined : scope);
       if (options || trace || this.items || target.download) {
         this.#wire = wireOptions(options, trace);
         if (this.items) this.#wire.upload = true;

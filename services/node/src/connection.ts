@@ -11,6 +11,8 @@ import { Reader } from "./reader.js";
 import { Writer } from "./writer.js";
 
 const READ_BYTES = 64 * 1024;
+/** Log records are dropped while the node has not read this much. */
+const UNREAD_BYTES_MAX = 1024 * 1024;
 
 export interface Listener {
   welcome(connection: Connection): void;
@@ -26,6 +28,7 @@ export class Connection {
   readonly #writer = new Writer();
   readonly #reader: Reader;
   #isFlushDue = false;
+  #takesLogs = false;
 
   constructor(address: Address, linger: number, listener: Listener) {
     let isWelcome = false;
@@ -39,6 +42,7 @@ export class Connection {
       if (frame[0] !== WELCOME) throw new Error("the first frame is no WELCOME");
       isWelcome = true;
       this.#reader.frameBytesMax = Number(frame[1].frame_bytes_max);
+      this.#takesLogs = frame[1].logs === true;
       listener.welcome(this);
       settle(undefined);
     });
@@ -61,6 +65,11 @@ export class Connection {
     if (this.#isFlushDue) return;
     this.#isFlushDue = true;
     setImmediate(this.#flush);
+  }
+
+  /** Sends a `LOG` frame, unless the node is too old for it or is behind. */
+  sendRecord(frame: unknown[]): void {
+    if (this.#takesLogs && this.#socket.writableLength <= UNREAD_BYTES_MAX) this.send(frame);
   }
 
   keepProcessAlive(isNeeded: boolean): void {

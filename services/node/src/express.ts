@@ -13,7 +13,8 @@ export function middleware(): (request: IncomingMessage, response: ServerRespons
   return (request, response, next) => {
     const { traceparent, tracestate } = request.headers;
     const isTraced = typeof traceparent === "string" && TRACEPARENT.test(traceparent);
-    const hasState = isTraced && typeof tracestate === "string" && tracestate.length <= TRACESTATE_LENGTH_MAX;
+    // A trace that only the nodes retain has no `traceparent`.
+    const hasState = typeof tracestate === "string" && tracestate.length <= TRACESTATE_LENGTH_MAX;
     const scope = new Scope(isTraced ? traceparent : undefined, hasState ? tracestate : undefined);
     response.once("close", () => {
       // Later calls must work: they may clean up, or belong to a timer that this request happened to create.

@@ -2,7 +2,8 @@
 
 import type { Context } from "./context.js";
 import { CallError, codeName, codeNumber, Failure, isInternal, marked, StatusError, StreamError } from "./errors.js";
-import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, REPLY } from "./protocol.js";
+import { describeException } from "./exceptions.js";
+import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, LOG, REPLY } from "./protocol.js";
 import { type Schema, validate } from "./schema.js";
 import { Scope, scopes } from "./scope.js";
 import type { Session } from "./session.js";
@@ -168,7 +169,11 @@ export class Invocation extends Scope implements Context {
     const code = error instanceof CallError && !this.isCancelled ? codeNumber(error.code) : null;
     const isDeclared = this.isAnswered && error instanceof StatusError;
     const isExpected = isDeclared || fault.reason === "cancelled" || fault.reason === "bad_arguments";
-    if (!isExpected) console.error(`qmesh: ${name} failed:`, error);
+    if (!isExpected) {
+      console.error(`qmesh: ${name} failed:`, error);
+      const trace = [this.traceparent ?? null, this.tracestate ?? null];
+      this.session.sendRecord([LOG, this.id, "error", "qmesh", `${name} failed`, describeException(error), ...trace]);
+    }
 
     if (!this.isAnswered) this.session.send([FAILURE, this.id, fault.outcome, fault.reason, code, brief(fault.message), null, isInternal(error)]);
     else if (this.isCancelled) return;

@@ -50,9 +50,9 @@ function isMetadata(value: object): boolean {
 /** Throws if an option is invalid, because a malformed frame would fail every call of the connection. */
 export function wireOptions(options: CallOptions | undefined, trace?: Trace): Record<string, unknown> {
   const wire: Record<string, unknown> = {};
-  if (trace?.traceparent && !options?.traceparent) {
-    wire.traceparent = trace.traceparent;
-    wire.tracestate = trace.tracestate;
+  if (trace && !options?.traceparent) {
+    if (trace.traceparent) wire.traceparent = trace.traceparent;
+    if (trace.tracestate) wire.tracestate = trace.tracestate;
   }
   for (const name in options) {
     const value = options[name as keyof CallOptions];

@@ -15,6 +15,7 @@ export const END = 10;
 export const CREDIT = 11;
 export const PING = 12;
 export const PONG = 13;
+export const LOG = 14;
 
 /** The service name of the host's own operations. */
 export const HOST = "";

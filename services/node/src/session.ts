@@ -48,6 +48,10 @@ export class Session implements Listener {
     this.#connection?.send(frame);
   }
 
+  sendRecord(frame: unknown[]): void {
+    this.#connection?.sendRecord(frame);
+  }
+
   /** Registers a call, and returns its id. */
   add(call: Call): number {
     const id = this.#nextId;

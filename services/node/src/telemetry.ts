@@ -26,20 +26,27 @@ function api(): typeof Api | null {
   }
 }
 
-/** Returns the context of the active span. */
-export function activeTrace(): Trace | undefined {
+/** Returns the context of the active span. `scope` is that of the running handler or request. */
+export function activeTrace(scope: Trace | undefined): Trace | undefined {
   const otel = api();
   const span = otel?.trace.getSpanContext(otel.context.active());
   if (!span || !otel?.isSpanContextValid(span)) return undefined;
   const traceparent = `00-${span.traceId}-${span.spanId}-0${span.traceFlags & 1}`;
-  return { traceparent, tracestate: span.traceState?.serialize() || undefined };
+  // The span belongs to a trace that the SDK has started, and the nodes continue their own.
+  const retained = scope && isOnlyRetained(scope) ? scope.tracestate : undefined;
+  return { traceparent, tracestate: [retained, span.traceState?.serialize()].filter(Boolean).join(",") || undefined };
+}
+
+/** Whether only the nodes retain the trace. Any `traceparent` then repeats its ids, and the flags are no sampling decision. */
+function isOnlyRetained({ traceparent = "", tracestate = "" }: Trace): boolean {
+  return tracestate.startsWith(`qmesh=${traceparent.slice(3, -3)}`);
 }
 
 /** Runs a handler in a server span. The handler returns the error that it has answered with. */
 export async function inSpan(service: string, method: string, parent: Trace, run: () => Promise<unknown>): Promise<void> {
   const otel = api()!;
   let outer = otel.ROOT_CONTEXT;
-  if (parent.traceparent) {
+  if (parent.traceparent && !isOnlyRetained(parent)) {
     const [, traceId, spanId, flags] = parent.traceparent.split("-");
     const traceState = parent.tracestate ? otel.createTraceState(parent.tracestate) : undefined;
     outer = otel.trace.setSpanContext(outer, { traceId, spanId, traceFlags: parseInt(flags, 16), traceState, isRemote: true });

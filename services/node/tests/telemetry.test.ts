@@ -8,7 +8,7 @@ import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@
 import { client, context, contract, serve, StatusError } from "@qmesh/node";
 import { testNode } from "@qmesh/node/testing";
 
-import { until } from "./support.js";
+import { qmesh, until } from "./support.js";
 
 const exporter = new InMemorySpanExporter();
 new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register();
@@ -45,4 +45,27 @@ test("handlers get server spans, and calls send the current span", async () => {
     ["test.Traced/inner", SpanKind.SERVER, SpanStatusCode.ERROR, otherTrace],
   ]);
   assert.deepEqual([outer, first, second].map((span) => span.parentSpanContext?.spanId), parents.map((parent) => parent?.split("-")[2]));
+});
+
+test("the SDK starts its own trace, and an exception is in the nodes' trace with its stack", async (t) => {
+  t.mock.method(console, "error", () => {});
+  const Throwing = contract("test.Throwing", { outer: {}, inner: {} });
+  let retained = "";
+  await serve(Throwing, {
+    async outer() {
+      retained = context().traceparent!.split("-")[1];
+      assert.notEqual(trace.getActiveSpan()!.spanContext().traceId, retained);
+      await assert.rejects(client(Throwing).inner(), (error: Error) => !error.message.includes("pear"));
+    },
+    inner() {
+      throw new RangeError("no pear", { cause: new Error("no tree") });
+    },
+  });
+  await client(Throwing).outer();
+
+  const spans: any[] = JSON.parse(await qmesh(node.dataDir, "trace", retained, "-o", "json"));
+  const { parent, attributes } = spans.find((span) => span.name === "test.Throwing/inner failed");
+  assert.equal(spans.find((span) => span.span === parent).name, "handler");
+  assert.deepEqual([attributes["exception.type"], attributes["exception.message"]], ["RangeError", "no pear"]);
+  assert.match(attributes["exception.stacktrace"], /telemetry\.test\.js[^]*Caused by: Error: no tree/);
 });

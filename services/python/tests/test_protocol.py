@@ -19,11 +19,11 @@ def revive(value: dict[str, Any]) -> Any:
 
 def test_the_vectors_are_encoded_and_decoded() -> None:
     vectors = json.loads((ROOT / "docs/protocol/workers.json").read_text(), object_hook=revive)
-    assert {vector["frame"][0] for vector in vectors} == set(range(1, 14))
+    assert {vector["frame"][0] for vector in vectors} == set(range(1, 15))
     for vector in vectors:
         data, frame = bytes.fromhex(vector["hex"]), vector["frame"]
         assert _frames.encode(tuple(frame)) == data, vector["name"]
-        if frame[0] not in (_frames.HELLO, _frames.CALL, _frames.PONG):
+        if frame[0] not in (_frames.HELLO, _frames.CALL, _frames.PONG, _frames.LOG):
             read = msgspec.msgpack.decode(msgspec.msgpack.encode(_frames.decode(data[4:])))
             assert read[: len(frame)] == frame[: len(read)], vector["name"]
 

@@ -87,7 +87,7 @@ impl Mailboxes {
     /// Sends a message, retrying for up to ten seconds while the outcome is unknown.
     ///
     /// Concurrent sends to one mailbox from this client and its clones are batched, except inside a handler.
-    /// A batched call has its own trace. Within a trace, the message gets a `traceparent` header.
+    /// A batched call has its own trace. Within a trace, the message gets its [headers](qmesh::trace::TraceParent::headers).
     ///
     /// # Errors
     /// [`MailboxError::outcome`] reports whether the message may have been stored. It is always safe to
@@ -96,7 +96,8 @@ impl Mailboxes {
     /// # Cancel safety
     /// The message may be stored after the future is dropped.
     pub async fn send(&self, mut message: Message) -> Result<Receipt, MailboxError> {
-        match trace::begin_send(&self.node, &mut message) {
+        let begin = if self.acting.is_some() { trace::begin_send_for_caller } else { trace::begin_send };
+        match begin(&self.node, &mut message) {
             None => self.sign_and_send(message).await,
             Some(span) => Box::pin(trace::run(span, self.sign_and_send(message))).await,
         }

@@ -11,7 +11,7 @@ use crate::mailbox::{Envelope, MailboxError, Message};
 /// headers as its *creation context* (OpenTelemetry's term), unless the message already has a context, is
 /// signed, or has no space for the headers.
 pub(super) fn begin_send(node: &NodeRef, message: &mut Message) -> Option<Box<MessageSpan>> {
-    if TraceParent::current().is_none() {
+    if TraceParent::resumable().is_none() {
         return None;
     }
     let operation = MessageOperation::new(OperationType::Send, "send", &message.recipient);
@@ -22,13 +22,16 @@ pub(super) fn begin_send(node: &NodeRef, message: &mut Message) -> Option<Box<Me
     Some(Box::new(span))
 }
 
-/// Like [`begin_send`], but on an instance, for senders such as the CLI that add no trace context.
+/// Like [`begin_send`], for the message of an external client or the CLI. It gets headers only if its sender traces:
+/// the nodes may retain the call that carries it, which can also carry the messages of others.
 pub(super) fn begin_send_for_caller(node: &NodeRef, message: &mut Message) -> Option<Box<MessageSpan>> {
-    if can_add_context(message) { begin_send(node, message) } else { None }
+    let is_traced = !TraceParent::current().is_none();
+    if is_traced && can_add_context(message) { begin_send(node, message) } else { None }
 }
 
 fn can_add_context(message: &Message) -> bool {
     message.signature.is_none()
+        && message.trace_parent().is_none()
         && !message.headers.keys().any(|name| name.eq_ignore_ascii_case("traceparent"))
 }
 

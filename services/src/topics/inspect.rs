@@ -76,7 +76,7 @@ impl Inspect for Handler {
         cx.admit(SERVICE, "publish")?;
         let publication = Publication::new(topic, payload);
         let publication = if retain { publication.retain() } else { publication };
-        let published = self.topics.publish_with(&publication).await;
+        let published = self.topics.publish_for_caller(&publication).await;
         let Published { nodes, subscribers } =
             published.map_err(|why| status(&self.topics.name_blocker(why)))?;
         Ok(match subscribers {

@@ -170,7 +170,7 @@ impl TopicExchange for Exchange {
         let add = |publication: Publication, Header { name, value }: &Header| publication.header(name, value);
         let publication = headers.iter().flatten().fold(Publication::new(topic, payload), add);
         let publication = if retain == Some(true) { publication.retain() } else { publication };
-        self.topics.publish_with(&publication).await.map_err(|error| self.topics.name_blocker(error))
+        self.topics.publish_for_caller(&publication).await.map_err(|error| self.topics.name_blocker(error))
     }
 
     async fn subscribe(&self, cx: &Context, request: Subscribe) -> Result<Receiver<Event>, TopicError> {

@@ -8,18 +8,30 @@ use crate::topics::{
 };
 
 impl Topics {
+    /// Publishes the message of an external client or an operator. It gets headers only if its sender traces.
+    pub(super) async fn publish_for_caller(
+        &self,
+        publication: &Publication,
+    ) -> Result<Published, TopicError> {
+        if TraceParent::current().is_none() {
+            return self.publish_unchanged(publication).await;
+        }
+        Box::pin(self.publish_in_trace(publication)).await
+    }
+
     /// Publishes a message inside a new child of the current span, and writes the new span into the message's
-    /// trace headers. The headers stay unchanged if the message already has a `traceparent`, or would become
+    /// trace headers. The headers stay unchanged if the message already has a trace context, or would become
     /// too large.
     pub(super) async fn publish_in_trace(&self, publication: &Publication) -> Result<Published, TopicError> {
         let (parts, node) = (publication.parts()?, self.0.node().await?);
         // `created`, below, links the span to the trace context that the message already carries.
         let operation = MessageOperation::new(OperationType::Send, "publish", parts.topic);
-        let Some(mut span) = node.message_span(operation.created(TraceParent::from_headers(parts.fields())))
-        else {
+        let created = TraceParent::from_headers(parts.fields());
+        let has_context =
+            !created.is_none() || parts.fields().any(|(name, _)| name.eq_ignore_ascii_case("traceparent"));
+        let Some(mut span) = node.message_span(operation.created(created)) else {
             return self.publish_unchanged(publication).await;
         };
-        let has_context = parts.fields().any(|(name, _)| name.eq_ignore_ascii_case("traceparent"));
         let add = |publication: Publication, (name, value): (&str, String)| publication.header(name, &value);
         let traced = (!has_context).then(|| span.as_parent().headers().fold(publication.clone(), add));
         let traced = traced.filter(|traced| traced.parts().is_ok_and(|parts| parts.check().is_ok()));
@@ -36,7 +48,7 @@ impl Message {
 }
 
 impl Hub {
-    /// Records a receive span if the item is a message with a `traceparent` header.
+    /// Records a receive span if the item is a message with a trace context.
     pub(super) fn trace_receipt(&self, item: &Item) {
         let Item::Message(message) = item else { return };
         if !message.has_headers() {

@@ -28,5 +28,6 @@ mod stored;
 mod subscribing;
 mod topic_faults;
 mod topics;
+mod trace_paths;
 mod traces;
 mod tunnels;

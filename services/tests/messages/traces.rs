@@ -25,7 +25,8 @@ async fn a_trace_propagates_through_a_signed_message_to_the_receivers_sends() {
     let parent = TraceParent::from(PARENT).tracestate(["a=1"]);
     within(parent, ada.mail.clone().signing().send(Message::to("bob", "first"))).await.unwrap();
     let first = bob.fetch_ready().await.remove(0);
-    assert_eq!((first.signer().unwrap().name(), &*first.headers["tracestate"]), ("ada", "a=1"));
+    assert_eq!(first.signer().unwrap().name(), "ada");
+    assert!(first.headers["tracestate"].ends_with(",a=1"));
     first.within(bob.send(&["second"])).await;
     first.ack().await.unwrap();
     assert_eq!(bob.fetch_ready().await[0].trace_parent().trace_id().as_deref(), Some(TRACE));
@@ -81,9 +82,9 @@ async fn a_publication_gets_a_trace_header_unless_it_has_one_or_is_at_the_size_l
     let own = Publication::new("news", "").header("traceparent", OTHER);
     within(PARENT, publisher.publish_with(&own)).await.unwrap();
     within(PARENT, publisher.publish("news", &vec![0; 1 << 20])).await.unwrap();
-    for trace in [None, Some(TRACE), Some(&OTHER[3..35]), None] {
+    for (trace, headers) in [(None, 0), (Some(TRACE), 2), (Some(&OTHER[3..35]), 1), (None, 0)] {
         let Item::Message(message) = news.next().await.unwrap() else { panic!("expected a message") };
         assert_eq!(message.trace_parent().trace_id().as_deref(), trace);
-        assert_eq!(message.headers().count(), usize::from(trace.is_some()));
+        assert_eq!(message.headers().count(), headers);
     }
 }

@@ -37,7 +37,9 @@ use crate::{
         attachments::{FETCH_WAIT_MAX, Offer, TOKEN_KEY},
     },
     service::{Context, RawCall, RawReply, ServedStream, Withdrawal},
-    task, telemetry,
+    task,
+    telemetry::{self, CallSummary},
+    wire::{frame::status, notes},
 };
 
 /// Maximum retries after an unknown outcome, unless the policy sets the retries. The call may be what crashes the
@@ -77,8 +79,22 @@ impl RawMethod {
     /// Dropping the future cancels the call.
     pub async fn call(
         &self,
+        request: RawRequest,
+        shown: impl Fn() -> Value,
+    ) -> (Result<RawAnswer, RawError>, Option<Receiver<Bytes>>) {
+        self.call_summarized(request, shown, |_| CallSummary::new(String::new())).await
+    }
+
+    /// Like [`call`](Self::call), but traces and `qmesh tap` also show the result of `summarize`, subject to
+    /// [`trace_causes`](crate::Config::trace_causes). It gets the encoded value or error, if there is one.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels the call.
+    pub async fn call_summarized(
+        &self,
         mut request: RawRequest,
         shown: impl Fn() -> Value,
+        summarize: impl Fn(Option<&Bytes>) -> CallSummary,
     ) -> (Result<RawAnswer, RawError>, Option<Receiver<Bytes>>) {
         if let Err(failure) = output_gate::open().await {
             return (Err(failure.into()), None);
@@ -90,7 +106,8 @@ impl RawMethod {
         if let Some(upload) = &upload {
             options.set_metadata(TOKEN_KEY, &upload.offer.token);
         }
-        let record = CallRecord::showing(node, &route, &|| telemetry::tap_payload(&shown()), &mut options);
+        let mut record =
+            CallRecord::showing(node, &route, &|| telemetry::tap_payload(&shown()), &mut options);
         let calling = async {
             let terms = options.terms_on(node, &route, 0)?;
             let limit = options.timeout.unwrap_or_else(|| terms.default_timeout(node.config()));
@@ -121,11 +138,20 @@ impl RawMethod {
             }));
             Ok((reply, Some(items)))
         };
-        match record.end(calling.await, |(reply, _)| reply) {
+        let answer = calling.await;
+        record.summarize(&|| summarize(answer.as_ref().ok().and_then(|(reply, _)| body_of(reply)).as_ref()));
+        match record.end(answer, |(reply, _)| reply) {
             Ok((reply, items)) => (read(ReplyWithStream { reply, items: None }, &route), items),
             Err(failure) => (Err(failure.into()), None),
         }
     }
+}
+
+/// The encoded value or error of a reply, without its notes.
+fn body_of(RawReply { status, body }: &RawReply) -> Option<Bytes> {
+    let mut body = body.clone();
+    let is_valid = status & status::NOTED == 0 || notes::take(&mut body).is_ok();
+    is_valid.then_some(body)
 }
 
 impl Upload {

@@ -102,8 +102,9 @@ impl RawRequest {
         for (key, value) in std::mem::take(&mut self.metadata) {
             options.set_metadata(key, value);
         }
-        if let Some(header) = &self.traceparent {
-            options.trace = TraceParent::from(header).tracestate(&self.tracestate).into_trace();
+        if self.traceparent.is_some() || self.tracestate.is_some() {
+            options.trace =
+                TraceParent::from(self.traceparent.as_ref()).tracestate(&self.tracestate).into_trace();
         }
         options
     }

@@ -13,7 +13,8 @@ use crate::{
     report::inspected::{FINDINGS, INSPECT},
     service::RawReply,
     telemetry::{
-        self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, RecordedCall, UnretainedFailure,
+        self, CallShape, CallSummary, CallTrace, CalledMethod, MeasuredMethod, MethodName, RecordedCall,
+        UnretainedFailure,
     },
 };
 
@@ -88,6 +89,13 @@ impl<'a> CallRecord<'a> {
         (options.trace, options.watched) = (trace, watched);
         let key = options.labels.key().map(|key| Arc::clone(key.text()));
         Self { node, route, recorded, is_labelled: known.is_some(), started_at: Instant::now(), key }
+    }
+
+    /// Adds the caller's own description of the call, unless the node omits such data.
+    pub(super) fn summarize(&mut self, summarize: &dyn Fn() -> CallSummary) {
+        if let Some(recorded) = self.recorded.as_mut().filter(|_| self.node.telemetry().records_causes()) {
+            recorded.summarize(summarize, &|| self.node.shows_causes(None));
+        }
     }
 
     /// Finishes the record and returns the call's result. If the result is a failure, adds the method's name

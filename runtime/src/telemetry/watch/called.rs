@@ -56,6 +56,8 @@ struct CallProgress {
     /// The call's slot in the list of handler waits. `None` if no handler waits for the call, and
     /// `Some(None)` if the list was full.
     waits: Option<Option<usize>>,
+    /// The caller's own description of the call, or empty.
+    summary: String,
 }
 
 /// The arguments of a call as JSON, or why they cannot be shown.
@@ -147,6 +149,13 @@ impl WatchedCall {
         self.weight.map(|weight| self.watch.flows.begin(Direction::Calls, names, weight))
     }
 
+    /// Sets the caller's own description of the call, for taps.
+    pub(crate) fn set_summary(&self, summary: &str) {
+        if let Some(progress) = &mut *self.progress.lock() {
+            summary.clone_into(&mut progress.summary);
+        }
+    }
+
     /// Records the end of the call.
     pub(crate) fn end(&self, status: Status, failure: Option<&Failure>) {
         let Some(progress) = self.progress.lock().take() else { return };
@@ -161,6 +170,11 @@ impl WatchedCall {
             return;
         }
         let payload = self.payload.clone();
+        let detail = match failure {
+            Some(failure) if progress.summary.is_empty() => failure.detail().to_owned(),
+            Some(failure) => format!("{}: {}", progress.summary, failure.detail()),
+            None => progress.summary,
+        };
         let tapped = Tapped {
             seq: 0,
             unix_ms: unix_ms(Moment::now().wall),
@@ -170,7 +184,7 @@ impl WatchedCall {
             from: self.from.clone(),
             node: progress.node,
             status: status.code().to_owned(),
-            detail: failure.map(|failure| failure.detail().to_owned()).unwrap_or_default(),
+            detail,
             duration_us: micros(took),
             trace: self.trace.clone(),
             payload_missing: payload.as_ref().and_then(|payload| payload.as_ref().err().cloned()),

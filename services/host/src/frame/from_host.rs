@@ -76,6 +76,8 @@ pub(crate) struct InvocationContext<'a> {
 struct Welcome<'a> {
     node: &'a str,
     frame_bytes_max: usize,
+    /// Tells the worker that this host reads `LOG`. An older one would close the connection.
+    logs: bool,
 }
 
 impl HostFrame<'_> {
@@ -91,7 +93,7 @@ impl HostFrame<'_> {
     fn write(&self, out: &mut Writer<'_>) {
         match *self {
             Self::Welcome { node, frame_bytes_max } => {
-                out.value(&(kind::WELCOME, Welcome { node, frame_bytes_max }))
+                out.value(&(kind::WELCOME, Welcome { node, frame_bytes_max, logs: true }))
             }
             Self::Invoke { id, offer, invocation: Invocation { target, context, state, arguments } } => {
                 out.array(7).value(&kind::INVOKE).value(&id).value(&offer).value(target);

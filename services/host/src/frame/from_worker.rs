@@ -3,11 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use qmesh::{Cause, Code, Failure, Outcome, Reason, Status};
+use qmesh::{Cause, Code, Failure, Outcome, Reason, Status, trace::TraceParent};
 use serde::Deserialize;
+use tracing::Level;
 
 use super::kind;
-use crate::pack::{Elements, Malformed, Number, Parsed, decode};
+use crate::{
+    log::Record,
+    pack::{Elements, Malformed, Number, Parsed, decode},
+};
 
 #[derive(Debug)]
 pub(crate) enum WorkerFrame {
@@ -19,6 +23,8 @@ pub(crate) enum WorkerFrame {
     End(u64, Option<Failure>),
     Credit(u64, u64),
     Pong,
+    /// The id is that of the invocation whose handler has written the record, or 0.
+    Log(u64, Box<Record>),
 }
 
 #[derive(Debug, Deserialize)]
@@ -145,9 +151,18 @@ impl WorkerFrame {
                 Self::End(id, number.map(code).transpose()?.map(aborted))
             }
             kind::CREDIT => Self::Credit(id, frame.number()?),
+            kind::LOG => Self::Log(id, Box::new(record(frame)?)),
             _ => return Err(Malformed(format!("a worker sends no frame {kind} with the id {id}"))),
         })
     }
+}
+
+fn record(mut frame: Elements) -> Parsed<Record> {
+    let level = frame.read::<String>()?.parse().unwrap_or(Level::DEBUG);
+    let (logger, message, exception) = (frame.read()?, frame.read()?, frame.read()?);
+    let (parent, state) = (frame.read::<Option<String>>()?, frame.read::<Option<String>>()?);
+    let trace = TraceParent::from(parent.as_ref()).tracestate(&state);
+    Ok(Record { level, logger, message, exception, trace })
 }
 
 fn code(number: u32) -> Parsed<Code> {

@@ -141,6 +141,14 @@ fn the_elements_that_older_packages_omit_are_optional() {
 }
 
 #[test]
+fn a_log_record_has_its_exception_and_its_trace() {
+    let WorkerFrame::Log(2, record) = parse("log") else { panic!("not a record") };
+    assert_eq!((record.level, &*record.logger), (tracing::Level::ERROR, "shop"));
+    assert_eq!(record.exception.unwrap().0, "KeyError");
+    assert_eq!(record.trace.trace_id().as_deref(), Some("0af7651916cd43dd8448eb211c80319c"));
+}
+
+#[test]
 fn a_concurrency_is_strict_unless_its_offer_says_otherwise() {
     let limits_of = |name| {
         let WorkerFrame::Call(call) = parse(name) else { panic!("{name} is not a call") };

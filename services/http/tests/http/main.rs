@@ -10,3 +10,4 @@ mod limits;
 mod policy;
 mod proxy;
 mod requests;
+mod traces;

@@ -65,8 +65,9 @@ class ASGIMiddleware:
 def _trace_of(scope: Event) -> dict[str, str] | None:
     headers = scope.get("headers", ())
     parents = [value.decode("latin-1").strip() for name, value in headers if name == b"traceparent"]
-    if len(parents) != 1 or not _TRACEPARENT.fullmatch(parents[0]):
-        return None
+    trace = {"traceparent": parents[0]} if len(parents) == 1 and _TRACEPARENT.fullmatch(parents[0]) else {}
+    # A trace that only the nodes retain has no `traceparent`.
     state = ",".join(value.decode("latin-1") for name, value in headers if name == b"tracestate")
-    is_usable = 0 < len(state) <= TRACESTATE_CHARACTERS_MAX and state.isascii() and state.isprintable()
-    return {"traceparent": parents[0], **({"tracestate": state} if is_usable else {})}
+    if 0 < len(state) <= TRACESTATE_CHARACTERS_MAX and state.isascii() and state.isprintable():
+        trace["tracestate"] = state
+    return trace or None

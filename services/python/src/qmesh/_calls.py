@@ -105,7 +105,7 @@ def _begin(connection: Connection, request: Request, streams: Options) -> tuple[
     if invocation is not None and not invocation.is_answered and invocation.connection is connection:
         parent = invocation.frame.id
     tracing = _tracing.active()
-    trace = tracing.carrier() if tracing else None
+    trace = tracing.carrier(invocation.context() if invocation else None) if tracing else None
     if not trace and parent is None:
         trace = adopted_trace.get()
         if invocation is not None and (context := invocation.context()).traceparent:

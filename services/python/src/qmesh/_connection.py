@@ -1,10 +1,11 @@
 """One connection to the node: framing, and the tables of open calls and invocations."""
 
 import asyncio
+import contextlib
 import logging
 import struct
 import time
-from collections import defaultdict
+from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
@@ -19,6 +20,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("qmesh")
 _length_at = struct.Struct(">I").unpack_from
+#: Further log records are dropped until the event loop runs again. Errors may take twice as many places.
+WAITING_RECORDS_MAX = 500
+#: Log records are dropped while the node has not read this much.
+UNREAD_BYTES_MAX = 1 << 20
 
 
 class TooLargeError(InvalidValueError):
@@ -43,6 +48,9 @@ class Connection(asyncio.Protocol):
         self._frame_bytes_max = attachment.welcome.frame_bytes_max
         self._last_id = -1
         self._outgoing: list[bytes] = []
+        self._records: deque[bytes] = deque()
+        self._dropped_records = 0
+        self._are_records_due = False
         self._partial = bytearray()
         self._awaited_bytes = 0
 
@@ -60,10 +68,41 @@ class Connection(asyncio.Protocol):
                 self.loop.call_soon(self._flush)
             self._outgoing.append(data)
 
+    def admits_record(self, *, is_error: bool) -> bool:
+        """Whether a log record can be sent now. Any thread may ask."""
+        if not (self.is_open and self.attachment.welcome.logs):
+            return False
+        has_room = len(self._records) < WAITING_RECORDS_MAX * (2 if is_error else 1)
+        self._dropped_records += not has_room
+        return has_room
+
+    def send_record(self, frame: tuple[Any, ...]) -> None:
+        """Queues a log record from any thread, without waiting."""
+        self._records.append(_frames.encode(frame))
+        if not self._are_records_due:
+            self._are_records_due = True
+            # A closed loop has no connection any more.
+            with contextlib.suppress(RuntimeError):
+                self.loop.call_soon_threadsafe(self._flush)
+
     def _flush(self) -> None:
         outgoing, self._outgoing = self._outgoing, []
+        if self._are_records_due:
+            # A handler's records must precede its answer.
+            outgoing[:0] = self._take_records()
         if not self._transport.is_closing():
             self._transport.write(b"".join(outgoing))
+
+    def _take_records(self) -> list[bytes]:
+        self._are_records_due = False
+        records = [self._records.popleft() for _ in range(len(self._records))]
+        if self._transport.is_closing() or self._transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
+            self._dropped_records += len(records)
+            return []
+        if dropped := self._dropped_records:
+            self._dropped_records = 0
+            records.append(_frames.encode((_frames.LOG, 0, "warn", logger.name, f"{dropped} log records did not reach the node: they came too fast")))
+        return records
 
     def abort(self) -> None:
         self._transport.abort()

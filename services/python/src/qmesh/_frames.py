@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 from msgspec import Raw, Struct
 
-HELLO, WELCOME, CALL, INVOKE, REPLY, ERROR, FAILURE, CANCEL, ITEM, END, CREDIT, PING, PONG = range(1, 14)
+HELLO, WELCOME, CALL, INVOKE, REPLY, ERROR, FAILURE, CANCEL, ITEM, END, CREDIT, PING, PONG, LOG = range(1, 15)
 VERSION = 1
 #: The credit with which each stream starts.
 STREAM_CREDIT = 32
@@ -15,6 +15,8 @@ NIL = Raw(b"\xc0")
 class Welcomed(Struct):
     node: str
     frame_bytes_max: int
+    #: Whether the node reads `LOG`.
+    logs: bool = False
 
 
 class Welcome(Struct, array_like=True, tag=WELCOME):

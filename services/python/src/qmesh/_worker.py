@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from . import _frames, _settings
+from . import _frames, _logs, _settings
 from ._attachment import LEAVE, LEAVING_SECONDS, Attachment, attach
 from ._connection import Connection, logger
 from ._errors import CallError, Failure, StartError
@@ -128,6 +128,7 @@ class Worker:
         connection = Connection(attachment)
         await self.loop.create_connection(lambda: connection, sock=attachment.socket)
         self.connection = connection
+        _logs.install(_running_connection)
         try:
             for number, offer in list(self.offers.items()):
                 await _offer(connection, number, offer)
@@ -185,6 +186,12 @@ def current() -> Worker:
                 ended.connection.attachment.sever()
         worker = _workers[loop] = Worker(loop)
     return worker
+
+
+def _running_connection() -> Connection | None:
+    """The open connection of any event loop that runs."""
+    connections = (worker.connection for worker in list(_workers.values()) if worker.loop.is_running())
+    return next((connection for connection in connections if connection and connection.is_open), None)
 
 
 def _operate(connection: Connection, operation: str, arguments: dict[str, Any]) -> "asyncio.Future[Any]":

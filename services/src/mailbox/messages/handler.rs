@@ -170,7 +170,7 @@ fn build_reply(cx: &Context, mailbox: &str, batch: Vec<Delivery>) -> Vec<Fetched
 }
 
 fn traceparent(parent: &TraceParent) -> Option<String> {
-    parent.headers().next().map(|(_, value)| value)
+    parent.header_values().0
 }
 
 fn to_fetched(mailbox: &str, delivery: &Delivery) -> Fetched {

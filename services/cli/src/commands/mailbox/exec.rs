@@ -112,7 +112,7 @@ fn variables(
     envelope: &Envelope,
     signer: Option<String>,
 ) -> anyhow::Result<[(&'static str, Option<String>); 10]> {
-    let mut trace = envelope.trace_parent().headers().map(|(_, value)| value);
+    let (traceparent, tracestate) = envelope.trace_parent().header_values();
     Ok([
         ("MESSAGE_ID", Some(envelope.id.clone())),
         ("MESSAGE_MAILBOX", Some(envelope.recipient.clone())),
@@ -122,8 +122,8 @@ fn variables(
         ("MESSAGE_KEY", envelope.key.clone()),
         ("MESSAGE_CONTENT_TYPE", envelope.content_type.clone()),
         ("MESSAGE_HEADERS", Some(serde_json::to_string(&envelope.headers)?)),
-        ("TRACEPARENT", trace.next()),
-        ("TRACESTATE", trace.next()),
+        ("TRACEPARENT", traceparent),
+        ("TRACESTATE", tracestate),
     ])
 }
 
