@@ -289,9 +289,7 @@ impl Export {
         let logs = self.logs.map(|provider| offload(move || provider.shutdown()));
         let (traces, meters, logs) =
             join3(OptionFuture::from(traces), OptionFuture::from(meters), OptionFuture::from(logs)).await;
-        let check =
-            |result: Option<Option<OTelSdkResult>>| shutdown_result(result.flatten().unwrap_or(Ok(())));
-        check(traces).and(check(meters)).and(check(logs))
+        [traces, meters, logs].into_iter().flatten().flatten().try_for_each(shutdown_result)
     }
 
     /// The blocking version of [`end`](Self::end). Blocks the thread for up to five seconds for each signal.
