@@ -327,6 +327,19 @@ def traces_are_found(browser: Browser, url: str) -> None:
     tab.close()
 
 
+def a_bar_leads_to_its_traces(browser: Browser, url: str) -> None:
+    """The charts show the calls from before the page was opened."""
+    tab = Tab(browser, url)
+    tab.open("service/echo.Echo?method=say&range=10m")
+    bar = tab.page.get_by_role("group", name="Calls", exact=True).get_by_role("link").last
+    bar.hover()
+    expect(tab.page.locator(".readout").first).to_contain_text("/s, ")
+    bar.click()
+    tab.page.wait_for_url("**/#/traces?service=echo.Echo&method=say&outcome=any&from=*&to=*")
+    tab.says("echo.Echo/say")
+    tab.close()
+
+
 def tells_nothing_before_it_knows(browser: Browser, url: str) -> None:
     tab = Tab(browser, url)
     tab.page.add_init_script("window.asked = 0; window.fetch = () => { window.asked += 1; return new Promise(() => {}); }")
@@ -627,6 +640,7 @@ def main() -> None:
                 pages_load, odd_addresses_are_pages, tells_nothing_before_it_knows, numbers_are_right, numbers_agree, tables_stand_still,
                 traces_are_found, form_calls, form_rounds_nothing, graph_is_legible, clocks_are_blamed_alone_for_what_they_did,
                 light_and_dark, by_keyboard, a_hidden_tab_asks_nothing, names_deadlocks, names_who_is_missing, findings_are_text,
+                a_bar_leads_to_its_traces,
             ):
                 began = time.monotonic()
                 shows(browser, url, *([load] if shows is numbers_are_right else []))

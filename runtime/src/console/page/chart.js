@@ -33,7 +33,8 @@ export function second(unixMs) {
 export class Chart {
   /** The first instant of the drawing, and its length. */
   #span = { from: 0, length: 1, step: 1 };
-  #top = 1;
+  /** @type {Bar | undefined} */
+  #highest;
 
   /**
    * @param {string} title
@@ -64,7 +65,7 @@ export class Chart {
     const length = (Math.floor((to - from) / step) + 1) * step;
     const highest = bars.reduce((most, bar) => (bar.value > most.value ? bar : most), bars[0]);
     this.#span = { from, length, step };
-    this.#top = highest?.value ?? 1;
+    this.#highest = highest;
     text(this.scale, highest ? `up to ${highest.top}` : "none");
     [from, from + length / 2].forEach((time, at) => text(this.times[at], clock(time).slice(0, 5)));
     text(this.times[2], "now");
@@ -90,11 +91,12 @@ export class Chart {
    */
   #updateBar(link, bar) {
     const width = (this.#span.step / this.#span.length) * WIDTH;
-    const scaled = (/** @type {number} */ value) => (value > 0 ? Math.max(HEIGHT_MIN, (value / this.#top) * HEIGHT) : 0);
+    const top = this.#highest?.value ?? 1;
+    const scaled = (/** @type {number} */ value) => (value > 0 ? Math.max(HEIGHT_MIN, (value / top) * HEIGHT) : 0);
     attr(link, "href", bar.href);
     attr(link, "aria-label", `${second(bar.unix_ms)}: ${bar.text}`);
     // The keyboard stops only at the highest bar.
-    attr(link, "tabindex", bar.value === this.#top ? 0 : -1);
+    attr(link, "tabindex", bar === this.#highest ? 0 : -1);
     [HEIGHT, scaled(bar.value), scaled(bar.inner ?? 0)].forEach((height, at) => {
       const box = { x: this.#x(bar.unix_ms), y: HEIGHT - height, width: at === 0 ? width : width * 0.8, height };
       for (const [name, value] of Object.entries(box)) attr(link.children[at], name, value.toFixed(1));

@@ -1,4 +1,4 @@
-//! `qmesh events`, `qmesh doctor` and `qmesh tap`.
+//! `qmesh events`, `qmesh history`, `qmesh doctor` and `qmesh tap`.
 
 use serde_json::{Value, json};
 use tokio::{
@@ -67,6 +67,24 @@ async fn events_of_all_nodes_are_listed_and_followed() {
     assert!(started["seq"].as_u64() > before.max(), "{started}");
     follower.signal("INT");
     assert_eq!(follower.exited().await.code, 130);
+}
+
+#[tokio::test]
+async fn the_history_has_answered_methods_and_deaths_but_no_invented_names() {
+    let host = Host::new();
+    let _dev = host.dev().await;
+    let doomed = host.start(&["serve", "clock.Clock", "--name", "b"]).await;
+    host.eventually(&["nodes", "--node", "dev"], |nodes| names(nodes, "name").len() == 2).await;
+    assert_eq!(host.run(&["call", "--node", "dev", "echo.Echo/say", r#"{"text":"hi"}"#]).await.code, 0);
+    assert_ne!(host.run(&["call", "--node", "dev", "echo.Echo/invented", "{}"]).await.code, 0);
+    doomed.signal("KILL");
+    doomed.exited().await;
+    host.eventually(&["history", "--node", "dev"], |history| history["marks"][0]["kind"] == "died").await;
+    let all = host.run(&["history", "--node", "dev"]).await.stdout;
+    assert!(all.contains("echo.Echo") && all.contains("b died; it served clock.Clock"), "{all}");
+    let one = host.run(&["history", "echo.Echo", "--since", "5m", "--node", "dev"]).await.stdout;
+    assert!(one.lines().any(|line| line.split_whitespace().take(3).eq(["say", "1", "0"])), "{one}");
+    assert!(!one.contains("invented") && !one.contains("died"), "{one}");
 }
 
 /// Calls `node` until `qmesh tap -o json` prints one of the calls.
