@@ -123,3 +123,9 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The store of {{ $labels.qmesh_service }} fails on {{ $labels.qmesh_node }}. Run `qmesh doctor`."
+      - alert: QmeshExportFails
+        expr: qmesh_export_failing_ratio == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.qmesh_node }} cannot export its {{ $labels.qmesh_signal }}. Run `qmesh doctor`."

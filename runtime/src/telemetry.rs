@@ -188,10 +188,14 @@ impl Telemetry {
         self.meter.is_some() || self.tracer.as_ref().is_some_and(|tracer| tracer.exports())
     }
 
-    /// The signals whose last export has failed, each with the reason.
+    /// The signals whose last two exports have failed, each with the reason. One may fail while a collector restarts.
     pub(crate) fn export_failures(&self) -> Vec<(&'static str, String)> {
         let signals = self.exporters.as_deref().map(Exporters::signals).unwrap_or_default();
-        signals.into_iter().filter_map(|(signal, failure)| Some((signal, failure?))).collect()
+        signals
+            .into_iter()
+            .filter(|it| it.failed_before)
+            .filter_map(|it| Some((it.signal, it.failure?)))
+            .collect()
     }
 
     /// Whether failed calls have to be reported to telemetry.

@@ -225,3 +225,14 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations: { summary: "A node keeps dying. Run `qmesh history`." }
       - { alertname: QmeshCrashLoop, eval_time: 12m }
+  - interval: 1m
+    input_series:
+      - { series: 'qmesh_export_failing_ratio{qmesh_node="a",qmesh_signal="traces"}', values: 1+0x5 }
+      - { series: 'qmesh_export_failing_ratio{qmesh_node="b",qmesh_signal="traces"}', values: 1 1 0 1 1 1 }
+    alert_rule_test:
+      - { alertname: QmeshExportFails, eval_time: 4m }
+      - alertname: QmeshExportFails
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: warning, qmesh_node: a, qmesh_signal: traces }
+            exp_annotations: { summary: "a cannot export its traces. Run `qmesh doctor`." }

@@ -58,8 +58,8 @@ MESH: dict[str, list[Series]] = {
     "Slowest methods: server p99": [dict.fromkeys([SAY, FAIL, WAIT, ADD, READ, GET], FAST)],
     "Slowest methods: client p99": [{SAY: DELAYED} | dict.fromkeys([FAIL, WHO, WAIT, ADD, READ, GET], FAST)],
     "Slowest nodes: server p99": [{"stable": FAST, "bank": FAST, "web": FAST}],
-    "Failed calls, as seen by clients": [{f"{WHO} unavailable": calls(1), f"{READ} refused": calls(1), "test.List/append refused": ONCE}],
-    "Failed calls, by outcome": [only({"not_executed": calls(2)})],
+    "Mesh failures, as seen by clients": [{f"{WHO} unavailable": calls(1), f"{READ} refused": calls(1), "test.List/append refused": ONCE}],
+    "Mesh failures, by outcome": [only({"not_executed": calls(2)})],
     "Service errors, by method": [{FAIL: calls(1)}],
     "Retries and denied retries": [nodes(ZERO), nodes(ZERO)],
     "Rejected by policy": [nodes(ZERO, bank=calls(1))],
@@ -91,6 +91,7 @@ MESH: dict[str, list[Series]] = {
     "Drains and lockouts": [{"drained": ONE}, {"drained echo.Echo": ONE}, {"lost": ONE}],
     "Injected faults": [{"": (2, 2)}],
     "Failing exports": [{"lost metrics": ONE}],
+    "Lasting problems": [dict.fromkeys(["all_calls_fail", "crash_loop", "growing_backlog", "hot_key"], ZERO)],
 }
 MESSAGES: dict[str, list[Series]] = {
     "$node": [nodes(ONE)],
@@ -161,6 +162,7 @@ ALERTS: dict[str, list[Series]] = {
     "QmeshCertificateExpires": [{}],
     "QmeshCallersStale": [{"gateway tokens": ONE}],
     "QmeshStoreFails": [{}],
+    "QmeshExportFails": [{"lost metrics": ONE}],
 }
 MANUAL: dict[str, list[Series]] = {
     "metrics.md": [dict.fromkeys([f"{SAY} ok", f"{FAIL} service_error"], (calls(WINDOW)[0], calls(90)[1])) | {"*": (0, calls(90)[1])}],

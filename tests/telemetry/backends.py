@@ -176,6 +176,8 @@ def an_unknown_authority_is_refused(qmesh: str, folder: Path, protocol: str) -> 
     receiver = Receiver(folder, protocol, list(SIGNALS))
     with serving(qmesh, folder, receiver.variables | {"OTEL_LOGS_EXPORTER": "none", "OTEL_METRIC_EXPORT_INTERVAL": "500"}) as node:
         wait("the failure", lambda: node.failing().get("metrics"))
+        doctor = [qmesh, "doctor", "--data-dir", node.data]
+        wait("the finding", lambda: "cannot export its metrics" in subprocess.run(doctor, capture_output=True, text=True, timeout=60).stdout)
     check(not receiver.exports and "UnknownIssuer" in node.log.read_text(), "the receiver was trusted, or the log has no cause")
 
 

@@ -16,7 +16,7 @@ use crate::{
             peer::{DialFailure, DialFailureKind},
         },
     },
-    report::{About, Inspected, RestartLoop, UnreachableInfo, UnsavedEntities, Warning},
+    report::{About, Finding, Inspected, RestartLoop, UnreachableInfo, UnsavedEntities, Warning},
     service::{Endpoint, Unsaved},
     supervisor::{ActorInfo, ActorState},
     time::{duration::millis, wall_clock::unix_secs},
@@ -109,7 +109,7 @@ impl NodeInner {
             lockout: self.lockout_warning(),
             dropped_packets: self.dropped_packets_warning(),
             panics: self.panic_warnings(),
-            findings: history::findings(self),
+            findings: history::findings(self).into_iter().chain(self.export_finding()).collect(),
         }
     }
 
@@ -145,6 +145,17 @@ impl NodeInner {
             }
         }
         warnings
+    }
+
+    fn export_finding(&self) -> Option<Finding> {
+        let failures = self.telemetry().export_failures();
+        let (_, why) = failures.first()?;
+        let signals: Vec<_> = failures.iter().map(|(signal, _)| *signal).collect();
+        let what =
+            format!("{} cannot export its {}: {}", self.name(), signals.join(" and "), events::why(why));
+        let advice = "check the receiver and the node's `OTEL_*` variables; if the receiver does not take a signal, \
+                      switch it off, as with OTEL_METRICS_EXPORTER=none";
+        Some(Finding::warning("export_failing", self.name(), what, advice))
     }
 
     fn trusts_replaced_root(&self) -> bool {

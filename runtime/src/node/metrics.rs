@@ -254,7 +254,7 @@ const OBSERVED: &[Observed] = &[
     observed("qmesh.export.failing", "1", Gauge, "1 while the OTLP export of a signal fails.", |node| {
         let signals = node.telemetry().exporters.iter().flat_map(|exporters| exporters.signals());
         signals
-            .map(|(signal, failure)| Reading::labelled(failure.is_some().into(), names::SIGNAL, signal))
+            .map(|state| Reading::labelled(state.failure.is_some().into(), names::SIGNAL, state.signal))
             .collect()
     }),
     observed(

@@ -9,8 +9,17 @@ use crate::supervisor::TaskGroup;
 pub(crate) struct Exporters {
     /// Their row in the supervision tree. The node that starts last reports their panics.
     pub(crate) tasks: TaskGroup,
-    /// Each exported signal, and why its last export failed.
-    signals: Mutex<Vec<(&'static str, Option<String>)>>,
+    signals: Mutex<Vec<SignalState>>,
+}
+
+/// How the latest exports of one signal went.
+#[derive(Clone, Debug)]
+pub(crate) struct SignalState {
+    pub(crate) signal: &'static str,
+    /// Why the last export failed.
+    pub(crate) failure: Option<String>,
+    /// Whether the export before the last one failed.
+    pub(crate) failed_before: bool,
 }
 
 impl Exporters {
@@ -18,15 +27,16 @@ impl Exporters {
     #[cfg(feature = "telemetry")]
     pub(super) fn record(&self, signal: &'static str, failure: Option<String>) -> bool {
         let mut signals = self.signals.lock();
-        if let Some((_, last)) = signals.iter_mut().find(|(name, _)| *name == signal) {
-            return std::mem::replace(last, failure).is_some();
+        if let Some(known) = signals.iter_mut().find(|known| known.signal == signal) {
+            known.failed_before = std::mem::replace(&mut known.failure, failure).is_some();
+            return known.failed_before;
         }
-        signals.push((signal, failure));
+        signals.push(SignalState { signal, failure, failed_before: false });
         false
     }
 
-    /// Each exported signal, and why its last export failed.
-    pub(crate) fn signals(&self) -> Vec<(&'static str, Option<String>)> {
+    /// The state of each exported signal.
+    pub(crate) fn signals(&self) -> Vec<SignalState> {
         self.signals.lock().clone()
     }
 }

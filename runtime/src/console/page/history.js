@@ -4,7 +4,7 @@ import { backlogBars, callBars, tracesAddress } from "./bars.js";
 import { Chart, markTone, second } from "./chart.js";
 import { h, Keyed, panel, state, text } from "./dom.js";
 import { Choice, names } from "./filters.js";
-import { count } from "./format.js";
+import { count, printable } from "./format.js";
 import { Fetcher, omission } from "./incidents.js";
 import { Table } from "./table.js";
 
@@ -78,13 +78,13 @@ export class ServiceHistory {
 
 /** @param {Mark} mark */
 function markItem(mark) {
-  return h("li", {}, state(second(mark.unix_ms), markTone(mark)), h("span", {}, mark.text));
+  return h("li", {}, state(second(mark.unix_ms), markTone(mark)), h("span", {}, printable(mark.text)));
 }
 
 function keyTable() {
   const hot = (/** @type {BusyKey} */ { hot_from_unix_ms: from, hot_to_unix_ms: to }) => (from && to ? `${second(from)} – ${second(to)}` : "–");
   return new Table("Busiest keys", [
-    { label: "Key", cell: (row) => row.key ?? "withheld, see --trace-causes" },
+    { label: "Key", cell: (row) => printable(row.key ?? "withheld, see --trace-causes") },
     { label: "Calls", value: (row) => row.calls, cell: (row) => count(row.calls), number: true },
     { label: "Longest wait", value: (row) => row.wait_ms, cell: (row) => [row.wait_ms > 0 ? row.wait_text : "–", row.hot_to_unix_ms ? "warn" : null], number: true },
     { label: "Hot", value: (row) => row.hot_to_unix_ms, cell: (row) => [hot(row), "muted"] },

@@ -4,7 +4,7 @@ import { history } from "./ask.js";
 import { callBars, tracesAddress } from "./bars.js";
 import { Chart, second } from "./chart.js";
 import { cached, h, panel, text } from "./dom.js";
-import { few } from "./format.js";
+import { few, printable } from "./format.js";
 import { Table } from "./table.js";
 
 /** @import { History, Incident } from "./histories.d.ts" */
@@ -107,7 +107,7 @@ function links({ slow_us, step_ms }, { kind, service, subject, from_unix_ms, to_
 
 /** @param {Link} link */
 function anchor([label, href]) {
-  return h("a", { href }, label);
+  return h("a", { href }, printable(label));
 }
 
 /** @param {Incident} incident */

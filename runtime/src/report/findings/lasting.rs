@@ -1,4 +1,4 @@
-//! Findings that nodes derive from their histories.
+//! Findings that nodes derive from their histories, and from repeated failures of their exporters.
 
 use super::{Finding, MeshReports};
 use crate::report::Warning;

@@ -69,9 +69,10 @@ fn a_failing_export_is_reported_with_its_receiver_and_cause() {
             ("OTEL_EXPORTER_OTLP_TIMEOUT".to_owned(), "50".to_owned()),
         ];
         let export = Export::new(variables, "shop", false).unwrap();
-        assert_eq!(export.telemetry().export_failures(), []);
         let meters = export.meters.as_ref().unwrap();
         meters.meter("shop").u64_counter("sold").build().add(1, &[]);
+        meters.force_flush().unwrap();
+        assert_eq!(export.telemetry().export_failures(), []);
         meters.force_flush().unwrap();
         let failures = export.telemetry().export_failures();
         let [("metrics", why)] = &failures[..] else { panic!("{failures:?}") };
