@@ -84,10 +84,11 @@ pub mod diagnostics {
         node::diagnostics::{budget_alarm::BudgetAlarm, reloads::ReloadCheck},
         report::{
             About, ActorRow, CallPart, Certainty, CertificateReport, Deadlock, Diagnosis, Ejection,
-            FailingCalls, Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, Outline,
-            OutlineRow, RefusedInfo, ServiceInfo, ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest,
-            Tapped, TraceFilter, TraceInfo, TraceRow, Traffic, UnreachableInfo, UnsavedEntities, Waiting,
-            Warning, Waterfall, WaterfallRow, deadlocks, foldable_actors, foldable_services, history, rates,
+            FailingCalls, Finding, Flow, IssuedInfo, IssuerReport, Latency, LogFilter, LogLevel, LogPage,
+            LogRecord, MethodInfo, NodeInfo, Outline, OutlineRow, RefusedInfo, ServiceInfo, ServiceLoad,
+            SessionLoad, SpanInfo, Tap, TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow, Traffic,
+            UnreachableInfo, UnsavedEntities, Waiting, Warning, Waterfall, WaterfallRow, deadlocks,
+            foldable_actors, foldable_services, history, rates,
         },
         supervisor::{ActorInfo, ActorState},
         telemetry::{
@@ -114,8 +115,10 @@ pub mod raw {
     };
 }
 
-/// Trace context from outside the mesh, and spans for messages.
+/// Trace context from outside the mesh, spans for messages, and the layer for `tracing`.
 pub mod trace {
+    #[cfg(feature = "tracing-layer")]
+    pub use crate::telemetry::logs::TracingLayer;
     pub use crate::{
         call::handler_notes::AttributeValue,
         telemetry::{MessageOperation, MessageSpan, OperationType, TraceParent, Within, within},

@@ -12,6 +12,7 @@ pub(crate) mod history;
 pub(crate) mod inspection;
 pub(crate) mod kept_traces;
 mod life;
+mod logs;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod metrics;
 mod monitor;

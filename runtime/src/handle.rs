@@ -240,7 +240,7 @@ impl Node {
     /// which selects all matching traces.
     #[must_use]
     pub fn trace(&self, id: &str) -> Vec<SpanInfo> {
-        self.inner().telemetry().recorder().map(|recorder| recorder.spans(id, &|_| true)).unwrap_or_default()
+        self.inner().telemetry().spans(id, &|_| true)
     }
 
     /// Spawns a task on one of the node's [`shards`](crate::Config::shards), chosen round-robin, where it

@@ -17,7 +17,7 @@ mod exported;
 mod exporters;
 pub(crate) mod history;
 mod logged;
-#[cfg(feature = "run")]
+#[cfg(feature = "tracing-layer")]
 pub(crate) mod logs;
 mod messaging;
 #[cfg(feature = "opentelemetry")]
@@ -85,6 +85,7 @@ pub(crate) use watch::{CalledMethod, Watch, WatchedCall, tap_payload};
 use crate::{
     call::{Method, inherited},
     config::Config,
+    report::SpanInfo,
 };
 
 /// A node's telemetry configuration, for [`NodeBuilder::telemetry`](crate::NodeBuilder::telemetry).
@@ -101,6 +102,9 @@ pub struct Telemetry {
     watch: Option<Arc<Watch>>,
     /// Whether spans lack keys, attributes of handlers, and the texts of service errors and panics.
     omits_causes: bool,
+    /// The node's part of the `tracing` layer, if the subscriber has that layer.
+    #[cfg(feature = "tracing-layer")]
+    pub(crate) log: Option<Arc<logs::NodeLog>>,
     /// The OTLP exporters of the process.
     pub(crate) exporters: Option<Arc<Exporters>>,
 }
@@ -115,6 +119,8 @@ impl Telemetry {
             by_name_metrics: None,
             watch: None,
             omits_causes: false,
+            #[cfg(feature = "tracing-layer")]
+            log: None,
             exporters: None,
         }
     }
@@ -157,7 +163,17 @@ impl Telemetry {
         let by_name_metrics = meter.as_ref().map(ByNameMetrics::new);
         let watch = Some(Arc::new(Watch::new(name)));
         let omits_causes = config.trace_causes == Some(false);
-        Self { tracer, instruments: None, meter, by_name_metrics, watch, omits_causes, ..self }
+        Self {
+            #[cfg(feature = "tracing-layer")]
+            log: logs::TracingLayer::add_node(name, tracer.as_ref(), !omits_causes),
+            tracer,
+            instruments: None,
+            meter,
+            by_name_metrics,
+            watch,
+            omits_causes,
+            ..self
+        }
     }
 
     /// A copy with tracing disabled.
@@ -208,6 +224,16 @@ impl Telemetry {
     #[inline]
     pub(crate) fn recorder(&self) -> Option<&Recorder> {
         self.tracer.as_ref().and_then(|tracer| tracer.recorder()).map(|recorder| &**recorder)
+    }
+
+    /// The retained spans and events of all traces whose id starts with `prefix`.
+    pub(crate) fn spans(&self, prefix: &str, may_read: recorder::MayRead<'_>) -> Vec<SpanInfo> {
+        let spans = self.recorder().map(|recorder| recorder.spans(prefix, may_read)).unwrap_or_default();
+        #[cfg(feature = "tracing-layer")]
+        if let Some(log) = &self.log {
+            return log.with_late_events(spans, prefix, may_read);
+        }
+        spans
     }
 
     /// Decides whether to retain the trace of a call that starts now.

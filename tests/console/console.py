@@ -27,7 +27,7 @@ from harness import BROWSER, Mesh, Tab, ask, wait
 from ports import free_port
 
 CALLS_PER_SECOND = 20
-PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "policy", "traces", "events"]
+PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "policy", "traces", "logs", "events"]
 # This percent sign is not a valid URL escape.
 TOKEN = "a-token-that-nobody-guesses-100%"
 # Draws a graph of nodes with long names, one of which calls the others. Returns its labels, and whatever crosses them.
@@ -554,6 +554,27 @@ def findings_are_text(browser: Browser, url: str) -> None:
     tab.close()
 
 
+def logs_are_searched_and_followed(browser: Browser, url: str) -> None:
+    """The records of the nodes are filtered by the address. A later record is added, and stays text."""
+    tab = Tab(browser, url)
+    tab.open("logs?node=far&text=SERVICE_READY")
+    rows = tab.page.locator(".logs li")
+    expect(rows).to_have_count(1, timeout=20_000)
+    expect(rows).to_contain_text("service=echo.Echo")
+    record = {
+        "seq": 1, "unix_us": time.time_ns() // 1000, "node": "far", "level": "error", "target": "shop", "service": "shop.Cart", "method": "add",
+        "trace": "0af7651916cd43dd8448eb211c80319c", "message": "<b>sold out</b>", "fields": {"exception.stacktrace": "line 1\nline 2"},
+    }
+    later = {"everywhere": {"far": {"logs": {"records": [record], "omitted": 0, "has_withheld": False, "cursor": 1}}, "old": {"unknown": "too old"}}}
+    tab.page.route("**/api/ask", lambda route: route.fulfill(json=later) if '"logs"' in (route.request.post_data or "") else route.continue_())
+    tab.says("<b>sold out</b>")
+    tab.says("No logs of old: too old")
+    expect(rows).to_have_count(2)
+    expect(tab.page.get_by_role("link", name="trace 0af76519")).to_have_attribute("href", f"#/trace/{record['trace']}")
+    tab.looks_right("logs")
+    tab.close()
+
+
 def survives_deaths(browser: Browser, mesh: Mesh, url: str, at: int) -> None:
     tab = Tab(browser, url)
     tab.open("mesh")
@@ -641,6 +662,7 @@ def main() -> None:
                 traces_are_found, form_calls, form_rounds_nothing, graph_is_legible, clocks_are_blamed_alone_for_what_they_did,
                 light_and_dark, by_keyboard, a_hidden_tab_asks_nothing, names_deadlocks, names_who_is_missing, findings_are_text,
                 a_bar_leads_to_its_traces,
+                logs_are_searched_and_followed,
             ):
                 began = time.monotonic()
                 shows(browser, url, *([load] if shows is numbers_are_right else []))

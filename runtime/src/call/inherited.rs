@@ -471,17 +471,28 @@ pub(crate) fn traced() -> Traced {
 
 /// Runs `work` so that its calls join the trace of the current OpenTelemetry context.
 pub(crate) fn adopt_trace<T>(work: impl FnOnce() -> T) -> T {
-    /// Restores the flag, even if `work` panics.
-    struct RestoreGuard(bool);
+    let _adoption = Adoption::begin();
+    work()
+}
 
-    impl Drop for RestoreGuard {
-        fn drop(&mut self) {
-            ADOPTS_TRACE.set(self.0);
+/// While this exists, calls on its thread join the trace of the current OpenTelemetry context.
+#[derive(Debug)]
+pub(crate) struct Adoption {
+    is_outermost: bool,
+}
+
+impl Adoption {
+    pub(crate) fn begin() -> Self {
+        Self { is_outermost: !ADOPTS_TRACE.replace(true) }
+    }
+}
+
+impl Drop for Adoption {
+    fn drop(&mut self) {
+        if self.is_outermost {
+            ADOPTS_TRACE.set(false);
         }
     }
-
-    let _restore = RestoreGuard(ADOPTS_TRACE.replace(true));
-    work()
 }
 
 /// Whether a handler is being polled.

@@ -15,7 +15,7 @@ use tracing::{
 
 use crate::call::Caller;
 
-/// The span of one call, or of one job (a lifecycle hook or periodic task). It may be empty.
+/// The span of one call, of one job (a lifecycle hook or periodic task), or of a continued trace. It may be empty.
 #[derive(Clone, Debug)]
 pub(crate) struct LogSpan(Span);
 
@@ -47,6 +47,9 @@ impl SharedLogSpan {
 }
 
 impl LogSpan {
+    /// The target of all these spans.
+    pub(crate) const TARGET: &str = "qmesh::call";
+
     /// Lets calls with equal fields share a span from now on.
     #[cfg(feature = "run")]
     pub(crate) fn allow_sharing() {
@@ -65,26 +68,35 @@ impl LogSpan {
         Level::ERROR <= LevelFilter::current()
     }
 
+    pub(crate) const fn empty() -> Self {
+        Self(Span::none())
+    }
+
     /// The span of a call. `trace` is the id of its trace, if it has one.
     pub(crate) fn of_call(service: &str, method: &str, caller: &Caller, trace: Option<String>) -> Self {
         let trace = trace.map(tracing::field::display);
         outside_ractor_span(|| {
-            Self(error_span!(target: "qmesh::call", "call", %service, %method, %caller, trace))
+            Self(error_span!(target: LogSpan::TARGET, "call", %service, %method, %caller, trace))
         })
     }
 
     /// The span of a lifecycle hook or periodic job.
     pub(crate) fn of_job(service: &str, job: &str) -> Self {
         if !Self::is_wanted() {
-            return Self(Span::none());
+            return Self::empty();
         }
-        outside_ractor_span(|| Self(error_span!(target: "qmesh::call", "job", %service, %job)))
+        outside_ractor_span(|| Self(error_span!(target: LogSpan::TARGET, "job", %service, %job)))
+    }
+
+    /// The span of work that continues the trace with this id.
+    pub(crate) fn of_trace(trace: &str) -> Self {
+        outside_ractor_span(|| Self(error_span!(target: LogSpan::TARGET, "within", %trace)))
     }
 
     /// The span of the current handler or job, for work that it hands off.
     pub(crate) fn current() -> Self {
         if !Self::is_wanted() {
-            return Self(Span::none());
+            return Self::empty();
         }
         let current = Span::current();
         Self(if is_ractor_span(&current) { Span::none() } else { current })
@@ -93,6 +105,11 @@ impl LogSpan {
     /// Whether the span is disabled, and so adds nothing to log lines.
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_disabled()
+    }
+
+    #[cfg(feature = "tracing-layer")]
+    pub(crate) const fn as_span(&self) -> &Span {
+        &self.0
     }
 
     /// Runs `work` within the span.

@@ -48,6 +48,7 @@ static PAGES: &[Page] = pages![
     "/layers.js": MODULE = "layers.js",
     "/layout.js": MODULE = "layout.js",
     "/loads.js": MODULE = "loads.js",
+    "/logs.js": MODULE = "logs.js",
     "/main.js": MODULE = "main.js",
     "/mesh.js": MODULE = "mesh.js",
     "/node.js": MODULE = "node.js",

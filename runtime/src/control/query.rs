@@ -14,8 +14,8 @@ use crate::{
     node::diagnostics::dead_nodes::DeadNode,
     policy::{canary::counts::StepReport, state::Transfer},
     report::{
-        About, CertificateReport, Inspected, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery,
-        TraceFilter, TraceInfo, Traffic,
+        About, CertificateReport, Inspected, LogFilter, LogPage, MethodInfo, NodeInfo, ServiceInfo, SpanInfo,
+        Tap, TapQuery, TraceFilter, TraceInfo, Traffic,
         history::{HistoryQuery, NodeHistory},
         policy::{NodeStatus, PolicyStatus},
     },
@@ -103,6 +103,15 @@ pub(crate) enum Query {
     Dependencies,
     /// Asks the node to retain its parts of these traces, as it does for failed ones.
     KeepTraces(Vec<KeptTrace>),
+    /// Returns the node's latest log records after a sequence number.
+    Logs {
+        filter: Box<LogFilter>,
+        #[serde(default)]
+        after: u64,
+        /// `after` by node name, for a query to several nodes.
+        #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+        after_of: BTreeMap<String, u64>,
+    },
     /// Returns the node's certificate revocation lists.
     Revocations,
     /// Returns the node's root CAs, and the certificates that its own CA has issued.
@@ -201,6 +210,11 @@ impl Query {
                 max: *max,
                 wait_ms: *wait_ms,
             },
+            Self::Logs { filter, after, after_of } => Self::Logs {
+                filter: filter.clone(),
+                after: cursor_for(*after, after_of),
+                after_of: BTreeMap::new(),
+            },
             Self::Tap(params) => Self::Tap(TapQuery {
                 service: params.service.clone(),
                 after: cursor_for(params.after, &params.after_of),
@@ -295,6 +309,7 @@ pub(crate) enum Answer {
     Traces(Vec<TraceInfo>),
     Spans(Vec<SpanInfo>),
     Dependencies(Vec<(String, String)>),
+    Logs(LogPage),
     Value(Json),
     ServiceError(Json),
     /// The results of several calls, in order.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::{
     call::{Failure, Reason},
     control::{
-        canaries, certificates, history, life, policy, probe,
+        canaries, certificates, history, life, logs, policy, probe,
         query::{Answer, Query},
         revision, traffic,
     },
@@ -72,10 +72,8 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             let recorder = node.telemetry().recorder();
             Answer::Traces(recorder.map(|recorder| recorder.traces(&filter, &may_read)).unwrap_or_default())
         }
-        Query::Trace { trace } => {
-            let recorder = node.telemetry().recorder();
-            Answer::Spans(recorder.map(|recorder| recorder.spans(&trace, &may_read)).unwrap_or_default())
-        }
+        Query::Trace { trace } => Answer::Spans(node.telemetry().spans(&trace, &may_read)),
+        Query::Logs { filter, after, .. } => logs::answer(node, &filter, after),
         Query::Dependencies => {
             Answer::Dependencies(node.telemetry().recorder().map_or_else(Vec::new, |it| it.dependencies()))
         }

@@ -35,7 +35,7 @@ use crate::{
         terminal,
         wrap::WrappedLog,
     },
-    telemetry::logs::{LIBRARIES, WORKER_TARGET},
+    telemetry::logs::{LIBRARIES, TracingLayer, WORKER_TARGET},
 };
 
 /// The log levels, from least to most verbose.
@@ -122,7 +122,7 @@ pub fn install(filter: &str, format: LogFormat, logs_peers: bool, writer: BoxMak
     };
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new(of_a_node()));
     let (filter, handle) = reload::Layer::new(filter);
-    let layers = printer.and_then(AddedLayer);
+    let layers = printer.and_then(AddedLayer).and_then(TracingLayer::new());
     let is_installed = tracing_subscriber::registry().with(layers).with(filter).try_init().is_ok();
     if is_installed {
         LogSpan::allow_sharing();

@@ -408,8 +408,9 @@ impl Context {
         self.conditions.head.labels.metadata().map_or(Metadata::NONE, |metadata| metadata)
     }
 
-    /// Spawns a task that is dropped when the service stops or restarts. The task's calls inherit nothing
-    /// from this call, but it logs within this call's span, like the handler.
+    /// Spawns a task that is dropped when the service stops or restarts. The task's calls inherit no
+    /// limits from this call. It logs within this call's span, like the handler, and with qmesh's `tracing` layer it
+    /// continues this call's trace.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         task::spawn_in(&self.scope.core.tasks, LogSpan::current().around(work));
     }

@@ -40,24 +40,21 @@ impl LoggedHandler {
         traced: Traced,
         observer: Option<Box<dyn Observer>>,
     ) -> Option<Box<dyn Observer>> {
-        let (service, (number, method)) = (&*call.service.service, call.method);
         if traced != Traced::Context && LogSpan::is_shareable() {
-            let log_span =
-                shared.of_method(number, || LogSpan::of_call(service, method.name, call.caller, None));
+            let log_span = shared.of_method(call.method.0, || span_of_call(call, None));
             return Some(Box::new(Self { log_span, is_shared: true, observer }));
         }
         let mut log_span = None;
         let mut begin = || {
             let current = Context::current();
-            let is_traced = traced == Traced::Context;
-            let trace = is_traced.then(|| SpanParent::of(current.clone()).trace_id()).flatten();
+            let trace = (traced == Traced::Context).then(|| current.clone());
             // A program may export its `tracing` spans. Those spans belong to the call's trace, so if that
             // trace is not sampled, attach an empty span context to keep them from being exported as part of
             // it.
             let is_unsampled = traced == Traced::Unsampled || current.get::<Unsampled>().is_some();
             let _unsampled =
                 is_unsampled.then(|| current.with_remote_span_context(SpanContext::NONE).attach());
-            log_span = Some(LogSpan::of_call(service, method.name, call.caller, trace));
+            log_span = Some(span_of_call(call, trace));
         };
         match &observer {
             Some(observer) => observer.poll_within(&mut begin),
@@ -70,6 +67,22 @@ impl LoggedHandler {
             None => observer,
         }
     }
+}
+
+/// `context` is the call's trace, if it has one.
+#[cfg_attr(
+    not(feature = "tracing-layer"),
+    expect(clippy::needless_pass_by_value, reason = "the layer keeps it")
+)]
+fn span_of_call(call: &QueuedCall<'_>, context: Option<Context>) -> LogSpan {
+    let (service, method) = (&call.service.service, call.method.1.name);
+    let trace = context.as_ref().and_then(|context| SpanParent::of(context.clone()).trace_id());
+    let span = LogSpan::of_call(service, method, call.caller, trace);
+    #[cfg(feature = "tracing-layer")]
+    if let Some(log) = &call.service.sink.log {
+        super::logs::TracingLayer::describe(&span, log, (service, method), context);
+    }
+    span
 }
 
 // === impl LoggedHandler ===

@@ -7,7 +7,10 @@ use std::{
 };
 
 use crate::{
-    call::inherited,
+    call::{
+        LogSpan,
+        inherited::{self, Traced},
+    },
     telemetry::{
         open_telemetry::{
             Context,
@@ -45,6 +48,8 @@ pub struct TraceParent {
 pub struct Within<F> {
     /// `None` if each call starts a new trace.
     parent: Option<Context>,
+    /// Names the trace in log lines. It is created at the first poll.
+    log_span: Option<LogSpan>,
     work: Pin<Box<F>>,
 }
 
@@ -69,7 +74,8 @@ const STATE_ENTRIES_MAX: usize = 32;
 /// }
 /// ```
 ///
-/// Tasks that `work` spawns are not included.
+/// Its log lines carry the trace's id. A task that `work` spawns is only included with `in_current_span` of
+/// `tracing`, and qmesh's layer.
 pub fn within<F: Future>(parent: impl Into<TraceParent>, work: F) -> Within<F> {
     Within::new(parent.into().context(), work)
 }
@@ -78,6 +84,22 @@ pub fn within<F: Future>(parent: impl Into<TraceParent>, work: F) -> Within<F> {
 pub(crate) fn adopt<T>(parent: &Context, work: impl FnOnce() -> T) -> T {
     let _attached = parent.clone().attach();
     inherited::adopt_trace(work)
+}
+
+/// The span that names the trace of `parent` in log lines. It is empty if they already name that trace.
+fn span_of_trace(parent: &Context) -> LogSpan {
+    let id_of = |context: &Context| SpanParent::of(context.clone()).trace_id();
+    let is_new = |id: &String| {
+        inherited::traced() != Traced::Context || id_of(&Context::current()).as_ref() != Some(id)
+    };
+    let id = LogSpan::is_wanted().then(|| id_of(parent)).flatten().filter(is_new);
+    // As for a call's span, an empty span context keeps another layer from sampling a declined trace.
+    let is_declined = parent.get::<Unsampled>().is_some();
+    id.map_or_else(LogSpan::empty, |id| {
+        let parent =
+            if is_declined { parent.with_remote_span_context(SpanContext::NONE) } else { parent.clone() };
+        adopt(&parent, || LogSpan::of_trace(&id))
+    })
 }
 
 impl TraceParent {
@@ -282,7 +304,7 @@ impl<H: AsRef<[u8]> + ?Sized> From<Option<&H>> for TraceParent {
 
 impl<F> Within<F> {
     pub(super) fn new(parent: Option<Context>, work: F) -> Self {
-        Self { parent, work: Box::pin(work) }
+        Self { parent, log_span: None, work: Box::pin(work) }
     }
 }
 
@@ -290,11 +312,10 @@ impl<F: Future> Future for Within<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<F::Output> {
-        let Self { parent, work } = &mut *self;
-        match parent {
-            Some(parent) => adopt(parent, || work.as_mut().poll(cx)),
-            None => work.as_mut().poll(cx),
-        }
+        let Self { parent, log_span, work } = &mut *self;
+        let Some(parent) = parent else { return work.as_mut().poll(cx) };
+        let log_span = log_span.get_or_insert_with(|| span_of_trace(parent));
+        log_span.run(|| adopt(parent, || work.as_mut().poll(cx)))
     }
 }
 

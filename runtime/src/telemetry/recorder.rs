@@ -21,9 +21,12 @@ use tracing::Level;
 
 use bucket::Bucket;
 use fair::Class;
+#[cfg(feature = "tracing-layer")]
+pub(crate) use kept::{ALLOCATION_OVERHEAD_BYTES, json};
 pub(crate) use kept::{RetainedSpan, TEXT_BYTES_MAX, truncated};
 use late::LateLimit;
 pub(crate) use late::{LateCall, UnretainedFailure};
+pub(crate) use search::MayRead;
 pub(crate) use sharing::KeptTrace;
 use sharing::Unshared;
 use store::TraceStore;

@@ -98,7 +98,10 @@ impl Span {
     }
 
     pub(crate) fn set(&mut self, key: &'static str, value: impl Into<Value>) {
-        let attribute = KeyValue::new(key, value);
+        self.set_attribute(KeyValue::new(key, value));
+    }
+
+    pub(crate) fn set_attribute(&mut self, attribute: KeyValue) {
         if let Some(RecorderSpan { open, .. }) = &mut self.retained {
             open.span.attributes.push(attribute.clone());
         }
@@ -154,6 +157,21 @@ impl Span {
             span.end_with_timestamp(at.wall.max(self.started));
         }
         self.store_in_recorder(failed, at);
+    }
+
+    /// Like [`end_internal`](Self::end_internal), for a span of the program that has returned an error.
+    #[cfg(feature = "tracing-layer")]
+    pub(crate) fn end_internal_with_error(&mut self, error: &str, at: Moment) {
+        let error = truncated(error, TEXT_BYTES_MAX);
+        if let Some(RecorderSpan { open, .. }) = &mut self.retained {
+            error.clone_into(&mut open.span.detail);
+        }
+        if self.is_exported {
+            let span = self.as_parent.context.span();
+            span.set_status(SpanStatus::error(error.to_owned()));
+            span.end_with_timestamp(at.wall.max(self.started));
+        }
+        self.store_in_recorder(Some(Status::ServiceError), at);
     }
 
     fn store_in_recorder(&mut self, status: Option<Status>, at: Moment) {

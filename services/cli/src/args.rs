@@ -103,6 +103,8 @@ pub(crate) enum Command {
     Tap(commands::tap::Args),
     /// Show mesh events, such as nodes joining and leaving, restarts and refusals.
     Events(commands::events::Args),
+    /// Search or follow the recent logs of all nodes.
+    Logs(commands::logs::Args),
     /// Diagnose problems in the mesh and suggest fixes.
     Doctor(commands::doctor::Args),
     /// Show the tables and details that a service offers, and run its actions.
@@ -258,6 +260,7 @@ impl Command {
             | Self::History(_)
             | Self::Tap(_)
             | Self::Events(_)
+            | Self::Logs(_)
             | Self::Doctor(_)
             | Self::Inspect(_)
             | Self::Health(_)

@@ -21,6 +21,7 @@ pub(crate) mod import;
 pub(crate) mod inspect;
 pub(crate) mod join;
 pub(crate) mod load;
+pub(crate) mod logs;
 pub(crate) mod mailbox;
 pub(crate) mod man;
 pub(crate) mod map;

@@ -12,7 +12,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Work with messages and data", &["mailbox", "topic", "map", "state", "workflow", "backup", "restore"]),
     (
         "Find problems",
-        &["doctor", "inspect", "health", "nodes", "tree", "events", "top", "history", "tap", "trace", "why"],
+        &[
+            "doctor", "inspect", "health", "nodes", "tree", "events", "logs", "top", "history", "tap",
+            "trace", "why",
+        ],
     ),
     ("Control traffic", &["policy", "canary", "drain", "undrain"]),
     ("Manage identities", &["ca", "join", "subject"]),

@@ -7,7 +7,11 @@ use qmesh::__cli::{
 use qmesh_demo::AboveBars;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-use crate::{args::Args, buffered_log::BufferedLog, process::Log};
+use crate::{
+    args::{Args, Command},
+    buffered_log::BufferedLog,
+    process::Log,
+};
 
 /// Installs the logger. The filter comes from `RUST_LOG` or the settings of `qmesh serve`. The default is
 /// warnings, or `info` for commands that run a node. With `-o json` the log is JSON, unless
@@ -20,7 +24,7 @@ pub(crate) fn install(args: &Args, settings: Option<&Settings>) -> Log {
     let bars = command.bars();
     let default = if command.runs_a_node() {
         logs::of_a_node()
-    } else if bars.is_some() {
+    } else if bars.is_some() || matches!(command, Command::DemoWorker(_)) {
         qmesh_demo::LOG_FILTER.to_owned()
     } else {
         "warn,mdns_sd=off".to_owned()

@@ -132,6 +132,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Top(args) => interruptible(commands::top::run(args, output)).await,
         Command::History(args) => interruptible(commands::history::run(args, output)).await,
         Command::Tap(args) => interruptible(commands::tap::run(args, output)).await,
+        Command::Logs(args) => interruptible(commands::logs::run(args, output)).await,
         Command::Events(args) => interruptible(commands::events::run(args, output)).await,
         Command::Doctor(args) => interruptible(commands::doctor::run(args, output)).await,
         Command::Inspect(args) => interruptible(commands::inspect::run(args, output)).await,

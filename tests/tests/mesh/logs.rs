@@ -182,6 +182,19 @@ async fn a_warning_names_its_call_even_if_only_warnings_are_logged() {
     assert!(lines.len() == 1 && lines[0].contains(" call:") && lines[0].ends_with(&call), "{lines:?}");
 }
 
+#[tokio::test]
+async fn a_line_within_a_trace_names_that_trace_once() {
+    let log = Log::default();
+    let _logging = log.warnings();
+    let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
+    qmesh::trace::within(parent, qmesh::trace::within(parent, async { warn!("consumed") })).await;
+    assert!(
+        log.lines()[0].ends_with(" consumed trace=0af7651916cd43dd8448eb211c80319c"),
+        "{:?}",
+        log.lines()
+    );
+}
+
 #[tokio::test(start_paused = true)]
 async fn application_spans_follow_the_sampling_decision_of_the_call() {
     for (sampling, exported) in [(Sampling::Always, vec!["own", "call"]), (Sampling::Never, Vec::new())] {

@@ -85,6 +85,7 @@ mod takeovers;
 mod task_groups;
 mod traceparent;
 mod traces;
+mod tracing_layer;
 mod traffic;
 mod unsaved;
 mod unshared;

@@ -65,6 +65,26 @@ export interface About {
 }
 
 /** The store of a durable service on one node. */
+export interface LogRecord {
+  seq: number;
+  unix_us: number;
+  node: string;
+  level: string;
+  target: string;
+  service: string | null;
+  method: string | null;
+  trace: string | null;
+  message: string;
+  fields: Record<string, unknown>;
+}
+
+export interface LogPage {
+  records: LogRecord[];
+  omitted: number;
+  has_withheld: boolean;
+  cursor: number;
+}
+
 export interface Happened {
   seq: number;
   unix_ms: number;
@@ -363,6 +383,7 @@ export interface Answer {
   foldable: string[];
   about: About;
   events: { events: Happened[]; missed: number };
+  logs: LogPage;
   traces: TraceInfo[];
   dependencies: [from: string, to: string][];
   value: unknown;

@@ -9,6 +9,7 @@ import { eventsPage } from "./events.js";
 import { Findings } from "./findings.js";
 import { things } from "./format.js";
 import { catalog, inspectPage, viewsPage } from "./inspect.js";
+import { logsPage } from "./logs.js";
 import { meshPage } from "./mesh.js";
 import { nodePage } from "./node.js";
 import { policyPage } from "./policy.js";
@@ -30,11 +31,11 @@ import { Traffic } from "./traffic.js";
 const PAUSE_MS = 1000;
 /** Maximum unresponsive nodes named in a notice. */
 const NAMED_MAX = 5;
-const PAGES = ["Mesh", "Services", "Actors", "Policy", "Traces", "Events"];
+const PAGES = ["Mesh", "Services", "Actors", "Policy", "Traces", "Logs", "Events"];
 /** @type {Record<string, (opened: Opened) => Page>} */
 const ROUTES = {
   mesh: meshPage, node: nodePage, services: servicesPage, service: servicePage, actors: actorsPage, traces: tracesPage,
-  trace: tracePage, events: eventsPage, policy: policyPage, inspect: inspectPage, views: viewsPage,
+  trace: tracePage, logs: logsPage, events: eventsPage, policy: policyPage, inspect: inspectPage, views: viewsPage,
 };
 /**
  * The navigation link to highlight for pages that have no link of their own.

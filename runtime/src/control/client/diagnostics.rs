@@ -15,7 +15,7 @@ use crate::{
     },
     events::Happened,
     report::{
-        About, CertificateReport, Diagnosis,
+        About, CertificateReport, Diagnosis, LogFilter, LogPage,
         history::{History, HistoryQuery, HistoryRequest},
     },
     time::{
@@ -111,6 +111,20 @@ impl ControlClient {
     ) -> Result<BTreeMap<String, Result<EventsAnswer, Failure>>, ControlError> {
         let query = Query::Events { after: 0, after_of: after.clone(), max, wait_ms: 0 };
         self.everywhere(query, REPLY_TIMEOUT, events).await
+    }
+
+    /// Returns each node's latest matching log records or its failure, by node name. To follow the logs, pass the
+    /// [`cursor`](LogPage::cursor) of each node's last page in `after`. A node that keeps no logs returns a failure.
+    ///
+    /// # Errors
+    /// [`ControlError::NoAnswer`], which is also returned if the connected node's version keeps no logs.
+    pub async fn logs(
+        &mut self,
+        filter: &LogFilter,
+        after: &BTreeMap<String, u64>,
+    ) -> Result<BTreeMap<String, Result<LogPage, Failure>>, ControlError> {
+        let query = Query::Logs { filter: Box::new(filter.clone()), after: 0, after_of: after.clone() };
+        self.everywhere(query, REPLY_TIMEOUT, extract!(Logs)).await
     }
 
     /// Returns the node's certificate revocation lists as strings. They are unverified: verify them with

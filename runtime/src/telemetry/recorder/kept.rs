@@ -30,7 +30,7 @@ const ATTRIBUTE_BYTES_MAX: usize = 2048;
 /// The same for a log event, which may have a stack trace.
 const EVENT_BYTES_MAX: usize = 6144;
 /// What an allocator typically adds to an allocation, with the counters of an `Arc`.
-const ALLOCATION_OVERHEAD_BYTES: usize = 32;
+pub(crate) const ALLOCATION_OVERHEAD_BYTES: usize = 32;
 
 /// A retained span.
 #[derive(Clone, Debug)]
@@ -196,7 +196,7 @@ fn bytes(value: &Value) -> usize {
     }
 }
 
-fn json(value: &Value) -> Json {
+pub(crate) fn json(value: &Value) -> Json {
     match value {
         Value::Bool(value) => Json::from(*value),
         Value::I64(number) => Json::from(*number),

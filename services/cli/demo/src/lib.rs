@@ -63,9 +63,10 @@ use crate::{
 };
 
 /// Commands to suggest while the mesh is running.
-const NEXT_STEPS: [NextStep; 2] = [
+const NEXT_STEPS: [NextStep; 3] = [
     NextStep { command: "top", shows: "calls per second, live" },
     NextStep { command: "trace", shows: "slow and failed calls" },
+    NextStep { command: "logs", shows: "the workers' log lines" },
 ];
 
 /// Arguments of `qmesh demo`.

@@ -4,8 +4,9 @@ use std::io;
 
 use indicatif::MultiProgress;
 
-/// The default filter. The progress output already reports nodes joining and leaving.
-pub const LOG_FILTER: &str = "warn,qmesh::event=off,mdns_sd=off";
+/// The default filter. The progress output already reports nodes joining and leaving. The workers' own
+/// spans and lines are for the console.
+pub const LOG_FILTER: &str = "warn,qmesh_demo=info,qmesh::event=off,mdns_sd=off";
 
 /// Writes to standard error above the progress bars that are drawn there.
 #[derive(Debug)]

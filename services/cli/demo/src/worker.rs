@@ -20,10 +20,11 @@ use anyhow::Context as _;
 use qmesh::__cli::hosting::GossipArgs;
 use qmesh::{Telemetry, prelude::*};
 use tokio::{io::AsyncReadExt as _, time::sleep};
+use tracing::{info, instrument};
 
 use crate::{
     record::Record,
-    words::{self, CountError, Counted, Counter, CounterServer},
+    words::{self, CountError, Counted, Counter, CounterServer, Counts},
 };
 
 /// The arguments of a worker.
@@ -118,6 +119,13 @@ fn call_time(pace: Duration, batch: u64) -> Duration {
     pace.mul_f64(0.5 + (batch * 37 % 101) as f64 / 100.0)
 }
 
+/// Counts the words of a batch after a delay. This is a span below the handler in the call's trace.
+#[instrument(skip_all, fields(lines = lines.len()))]
+async fn count_words(lines: &[String], delay: Duration) -> Counts {
+    sleep(delay).await;
+    words::count(lines)
+}
+
 /// Sends a message to the demo. A write error is ignored: if the demo is gone, standard input ends too, which
 /// stops the worker.
 fn send(message: &Message) {
@@ -129,6 +137,18 @@ fn send(message: &Message) {
 impl Worker {
     fn has(&self, fault: Fault) -> bool {
         self.fault.load(Relaxed) == fault as u8
+    }
+
+    /// Records a batch as counted. This is a span below the handler in the call's trace.
+    #[instrument(skip(self, delay), err)]
+    async fn record_batch(&self, batch: u64, delay: Duration) -> Result<(), CountError> {
+        self.record.append(batch).map_err(|error| CountError::NotRecorded {
+            by: self.name.clone(),
+            batch,
+            problem: error.to_string(),
+        })?;
+        sleep(delay).await;
+        Ok(())
     }
 }
 
@@ -144,14 +164,9 @@ impl Counter for Worker {
         }
         send(&Message::Started(batch));
         let time = call_time(self.pace, batch);
-        sleep(time / 2).await;
-        let counts = words::count(&lines);
-        self.record.append(batch).map_err(|error| CountError::NotRecorded {
-            by: self.name.clone(),
-            batch,
-            problem: error.to_string(),
-        })?;
-        sleep(time / 2).await;
+        let counts = count_words(&lines, time / 2).await;
+        self.record_batch(batch, time / 2).await?;
+        info!(batch, "the batch is counted");
         if self.has(Fault::Hold) {
             send(&Message::Holding);
             std::future::pending::<()>().await;

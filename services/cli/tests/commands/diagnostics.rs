@@ -1,4 +1,4 @@
-//! `qmesh events`, `qmesh history`, `qmesh doctor` and `qmesh tap`.
+//! `qmesh events`, `qmesh logs`, `qmesh history`, `qmesh doctor` and `qmesh tap`.
 
 use serde_json::{Value, json};
 use tokio::{
@@ -27,6 +27,21 @@ async fn wait_for_event(child: &mut crate::host::Subprocess, wanted: &Value) -> 
             return event;
         }
     }
+}
+
+#[tokio::test]
+async fn logs_of_all_nodes_are_searched_and_followed() {
+    let host = Host::new();
+    let _dev = host.dev().await;
+    let mut follower = host.spawn(&["logs", "--follow", "-o", "json", "--node", "dev", "SERVICE_READY"]);
+    wait_for_event(&mut follower, &json!({"node": "dev", "level": "info"})).await;
+    let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
+    wait_for_event(&mut follower, &json!({"node": "b", "target": "qmesh::event"})).await;
+
+    let table = host.run(&["logs", "--node", "dev", "--of", "b", "-n", "1", "echo.Echo"]).await.stdout;
+    assert!(table.contains("  b  INFO   qmesh::event  ") && table.lines().count() == 1, "{table}");
+    assert_eq!(host.run(&["logs", "--level", "error", "--until", "1h"]).await.stdout, "");
+    assert_eq!(host.run(&["logs", "--service", "echo.Ecoh"]).await.code, 2);
 }
 
 #[tokio::test]
