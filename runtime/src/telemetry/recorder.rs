@@ -155,6 +155,7 @@ impl Recorder {
     }
 
     /// Stores a log event below `parent`. An error makes the trace notable.
+    #[cfg_attr(not(feature = "tracing-layer"), expect(dead_code, reason = "only the layer has events"))]
     pub(crate) fn event(
         &self,
         parent: TracePosition,

@@ -87,13 +87,19 @@ impl Record {
     }
 }
 
-/// A record as an event of its trace, below the first of `spans` in that trace.
+/// A record as an event of its trace, below the span of its handler's call if that is among `spans`.
 pub(super) fn event_span(record: LogRecord, spans: &[SpanInfo]) -> SpanInfo {
     let (trace, mut attributes) = (record.trace.unwrap_or_default(), record.fields);
     attributes.insert(names::LEVEL.to_owned(), record.level.to_string().into());
+    let is_served = |span: &&SpanInfo| span.trace == trace && matches!(&*span.kind, "server" | "consumer");
+    let parent = spans.iter().find(is_served).map(|span| span.span.clone());
+    if parent.is_none() {
+        let notice = format!("this call was not sampled, so {} has only its log records", record.node);
+        attributes.insert(names::INCOMPLETE.to_owned(), notice.into());
+    }
     SpanInfo {
         span: format!("{:016x}", record.seq),
-        parent: spans.iter().find(|span| span.trace == trace).map(|span| span.span.clone()),
+        parent,
         trace,
         node: record.node,
         name: record.message,
