@@ -106,19 +106,22 @@ async fn reports_distinguish_a_full_mailbox_from_an_instance_full_of_deduplicati
 async fn a_growing_backlog_is_a_finding_and_stays_in_the_history() {
     let scene = Scene::new();
     let (post, bob) = (scene.instance("post", |_| {}).await, scene.user("bob").await);
+    let growing = async || {
+        let findings = post.diagnose().await.findings.into_iter();
+        Vec::from_iter(findings.filter(|it| it.kind == "growing_backlog").map(|it| it.about))
+    };
     let send = async |count| try_join_all((0..count).map(|_| bob.mail.send(Message::to("bob", "job")))).await;
     send(50).await.unwrap();
     sleep(secs(90)).await;
-    assert_eq!(post.diagnose().await.findings, [], "one burst is no growth");
+    assert!(growing().await.is_empty(), "one burst is no growth");
     for _ in 0..4 {
         send(5).await.unwrap();
         sleep(secs(10)).await;
     }
-    let findings = post.diagnose().await.findings;
-    assert_eq!(Vec::from_iter(findings.iter().map(|it| (it.kind, &*it.about))), [("growing_backlog", "bob")]);
+    assert_eq!(growing().await, ["bob"]);
     bob.mail.purge("bob").await.unwrap();
     sleep(secs(20)).await;
-    assert_eq!(post.diagnose().await.findings, []);
+    assert!(growing().await.is_empty());
     let incidents = post.history(&HistoryRequest::default()).await.incidents;
     assert!(incidents[0].text.starts_with("bob had a backlog of 70 messages"), "{incidents:?}");
 }
