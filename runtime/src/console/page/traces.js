@@ -1,10 +1,10 @@
 // The traces page: the calls that nodes have retained, such as failed or slow calls.
 
-import { filter } from "./address.js";
+import { filter, narrow } from "./address.js";
 import { get, traces } from "./ask.js";
 import { h, text } from "./dom.js";
 import { Choice, moment, names, number, word } from "./filters.js";
-import { clock, printable, things, words } from "./format.js";
+import { clock, few, printable, things, words } from "./format.js";
 import { Table } from "./table.js";
 
 /** @import { TraceFilter, TraceRow } from "./answers.d.ts" */
@@ -25,6 +25,9 @@ const BRIEF_MAX = 120;
  */
 export function tracesPage({ argument, refresh: now }) {
   if (argument) location.replace(`#/traces?service=${encodeURIComponent(argument)}`);
+  // Older links call the shortest duration `least`.
+  narrow("min_ms", filter("min_ms") || filter("least"), { isStep: false });
+  narrow("least", "", { isStep: false });
   const service = new Choice("service", { id: "trace-service" }, now);
   const outcome = new Choice("outcome", { id: "trace-outcome" }, now);
   outcome.offer(OUTCOMES);
@@ -80,7 +83,7 @@ export function traceTable() {
     { label: "Outcome", value: (trace) => Number(trace.status !== "ok"), cell: outcomeOf },
     { label: "Took", value: (trace) => trace.duration_us, cell: (trace) => trace.duration_text, number: true },
     { label: "When", value: (trace) => trace.unix_us, cell: (trace) => [clock(trace.unix_us / 1000), "muted"], number: true },
-    { label: "Nodes", value: (trace) => trace.nodes.length, cell: (trace) => [trace.nodes.join(", "), "muted"] },
+    { label: "Nodes", value: (trace) => trace.nodes.length, cell: (trace) => [few(trace.nodes, 3), "muted unbroken"] },
     { label: "Key", cell: (trace) => [brief(trace.key ?? ""), "own-text"] },
     { label: "Cause", cell: (trace) => [brief(causeOf(trace)), "own-text wide"] },
   ], { key: (/** @type {TraceRow} */ trace) => trace.trace, sort: [[1, true], [3, true]], open: (trace) => `#/trace/${trace.trace}` });
