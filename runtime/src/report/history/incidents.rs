@@ -7,6 +7,7 @@ use crate::{collections::SortErased, report::findings::count, time::duration::Hu
 
 /// A backlog is an incident if it has this many items, and the oldest has waited for [`BACKLOG_MS_MIN`].
 const BACKLOG_DEPTH_MIN: u64 = 10;
+/// The least wait of a backlog that is an incident.
 const BACKLOG_MS_MIN: u64 = 1000;
 /// Maximum hot keys of one service that are incidents. A slow store makes all keys hot.
 const HOT_KEYS_MAX: usize = 3;

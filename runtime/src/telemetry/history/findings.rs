@@ -37,6 +37,7 @@ const ALL_PERCENT: u64 = 95;
 
 /// A backlog grows if it has risen in [`LASTING_SLOTS`] of this many slots, by at least [`GROWTH_MIN`] in all.
 const GROWTH_SLOTS: u32 = 30;
+/// The least growth of a backlog that is reported.
 const GROWTH_MIN: u32 = 10;
 /// A backlog is not reported if it is smaller than this many slots ago, or if its oldest item is younger.
 const BACKLOG_SLOTS: u32 = 6;
