@@ -1,5 +1,7 @@
 //! With qmesh's layer, a program's spans and events are in its traces, and its nodes retain its log records.
 
+#![expect(clippy::disallowed_methods, reason = "the tests spawn tasks as a program does")]
+
 use opentelemetry::trace::TracerProvider as _;
 use qmesh::{
     Config, Context, Decision, Node, Sampling, SpanInfo, TraceFilter,

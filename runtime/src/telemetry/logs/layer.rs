@@ -150,7 +150,7 @@ impl TracingLayer {
             Some(error) => (error, None, Vec::new()),
             None => (fields.message.unwrap_or_default(), fields.log_target, fields.others),
         };
-        let target = target.map_or(Cow::Borrowed(metadata.target()), Cow::Owned);
+        let target = target.map_or_else(|| Cow::Borrowed(metadata.target()), Cow::Owned);
         let parent = parent.map(SpanParent::of);
         let position = parent.as_ref().and_then(SpanParent::position);
         if let (Some(node), Some(position)) = (&node, position)
