@@ -72,7 +72,7 @@ pub struct Config {
     /// cannot read these sessions, but it receives and resends all their traffic.
     pub relay: bool,
     /// Maximum rate, per second, at which the node records whole traces that start here, for
-    /// [`ControlClient::traces`](crate::ControlClient::traces) and `qmesh trace`. Default 500. 0 disables
+    /// [`ControlClient::traces`](crate::ControlClient::traces) and `qmesh trace`. Default 50. 0 disables
     /// retention entirely.
     ///
     /// The node also records its own spans of traces that other nodes record or that OpenTelemetry samples,
@@ -278,7 +278,7 @@ impl Config {
             tap_payloads: false,
             invitations: true,
             relay: false,
-            kept_traces_per_second: 500,
+            kept_traces_per_second: 50,
             slow_call: Duration::from_millis(100),
             trace_causes: None,
             named_limits: Vec::new(),

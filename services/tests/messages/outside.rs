@@ -56,7 +56,8 @@ async fn every_instance_accepts_calls_for_every_mailbox_while_instances_join_and
 
 #[tokio::test(start_paused = true)]
 async fn an_instance_tells_a_client_the_limits_of_its_mailbox_but_not_those_of_its_node() {
-    let cases: [(fn(&mut Limits), &str); 4] = [
+    type SetLimit = fn(&mut Limits);
+    let cases: [(SetLimit, &str); 4] = [
         (|limits| limits.mailboxes = 0, "the service is full (error id "),
         (|limits| limits.rows = 1, "the service is full (error id "),
         (|limits| limits.disk_reserve = u64::MAX, "the service is full (error id "),

@@ -126,7 +126,7 @@ async fn rare_errors_and_slow_calls_are_all_found(calls: u64) {
         let what = match number % (calls / 10) {
             777 => format!("the checksum of {number} is wrong"),
             778 => "slow".to_owned(),
-            _ if number % 2 == 0 => format!("the order {number} is unknown"),
+            _ if number.is_multiple_of(2) => format!("the order {number} is unknown"),
             _ => String::new(),
         };
         let _any_result = ledger.by_key(&format!("key-{}", number % 100)).book(what).await;
@@ -136,7 +136,9 @@ async fn rare_errors_and_slow_calls_are_all_found(calls: u64) {
     }
     sleep(secs(1)).await;
     assert_eq!(search(&nodes, |filter| filter.text = Some("checksum".to_owned())).len(), 10);
-    assert_eq!(search(&nodes, |filter| filter.min_ms = 100).len(), 10);
+    // The first calls are slow too, since they wait for their entities.
+    let slow = search(&nodes, |filter| (filter.min_ms, filter.max_ms) = (150, Some(155)));
+    assert_eq!(slow.iter().filter(|call| call.key.as_deref() == Some("key-78")).count(), 10);
     TestMesh::shut_down(nodes).await;
 }
 

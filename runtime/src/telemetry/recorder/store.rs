@@ -114,6 +114,7 @@ impl TraceStore {
     #[cold]
     fn evict_notable(&mut self) {
         let mut entries = Vec::new();
+        #[expect(clippy::iter_over_hash_type, reason = "the eviction sorts the entries")]
         for (trace, stored) in &self.traces {
             if let Some(class) = stored.class {
                 let id = u128::from_be_bytes(trace.to_bytes());
