@@ -235,8 +235,10 @@ impl Endpoint {
             Some(signal) => format!("{}/v1/{}{query}", uri.path().trim_end_matches('/'), signal.name()),
             None => format!("{}{query}", uri.path()),
         };
-        (!host.is_empty()).then(|| Self {
-            origin: format!("{scheme}://{authority}"),
+        let origin = format!("{scheme}://{authority}");
+        // A bracket may have opened in the user info.
+        (!host.is_empty() && origin.parse::<Uri>().is_ok()).then(|| Self {
+            origin,
             path,
             host: host.to_owned(),
             port,

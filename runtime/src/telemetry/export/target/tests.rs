@@ -126,7 +126,9 @@ fn an_endpoint_without_a_scheme_uses_tls_unless_it_is_local_or_marked_insecure()
     ] {
         assert_eq!(origin(url, is_insecure), Some((expected.to_owned(), port)));
     }
-    for invalid in ["http://", "a b", "ftp://localhost", "://", "\u{1F980}", "http://a:99999", "http://:1"] {
+    for invalid in
+        ["http://", "a b", "ftp://localhost", "://", "\u{1F980}", "http://a:99999", "http://:1", "[@a]"]
+    {
         assert_eq!(origin(invalid, false), None, "{invalid}");
     }
 }
