@@ -23,9 +23,9 @@ use crate::{
         meter::CallMetrics,
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::{Context, KeyValue, Value},
+        open_telemetry::{Context, KeyValue},
         recorder::{LateCall, RetentionDecision, UnretainedFailure},
-        span::{Span, SpanParent},
+        span::{Span, SpanParent, value_of},
         trace::Trace,
         tracer::{NewSpan, Tracer},
         watch::FlowGuard,
@@ -215,13 +215,6 @@ fn status_of(ended: HandlerEnd, is_one_way: bool, notes: Option<&HandlerNotes>) 
         HandlerEnd::Done if is_one_way => Status::Ok,
         // The handler never replied, so the call counts as cancelled.
         HandlerEnd::Done | HandlerEnd::Dropped => Status::Failed(Reason::Cancelled),
-    }
-}
-
-pub(super) fn value_of(value: &AttributeValue) -> Value {
-    match value {
-        AttributeValue::Text(text) => text.clone().into(),
-        AttributeValue::Number(number) => (*number).into(),
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    call::Failure,
+    call::{Failure, handler_notes::AttributeValue},
     telemetry::{
         moment::Moment,
         names::{self, Status},
@@ -180,5 +180,13 @@ impl Span {
             open.span.took = at.since(open.span.since);
             recorder.store_span(open);
         }
+    }
+}
+
+/// Converts an attribute that a program has added.
+pub(super) fn value_of(value: &AttributeValue) -> Value {
+    match value {
+        AttributeValue::Text(text) => text.clone().into(),
+        AttributeValue::Number(number) => (*number).into(),
     }
 }

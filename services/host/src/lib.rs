@@ -4,9 +4,9 @@
 //! services and entities in the mesh, and makes their calls. `docs/protocol/workers.md` specifies the protocol.
 //!
 //! # Modules, in reading order
+//! - `log`: a worker's log records
 //! - `pack`, `frame`: the protocol's encoding. Pure
 //! - `definition`: the description and the contract of a service that a worker offers. Pure
-//! - `log`: a worker's log records
 //! - `worker`: one connection, with its open calls and streams
 //! - `pool`: chooses among the workers of a service
 //! - `catalog`, `calls`: a worker's calls into the mesh

@@ -260,6 +260,7 @@ const HTTP: Crate = Crate {
         "body",
         "wire",
         "metrics",
+        "telemetry",
         "problem",
         "upgrade",
         "executor",
@@ -457,7 +458,8 @@ const SCHEMA: Crate = Crate {
 const HOST: Crate = Crate {
     name: "qmesh-host",
     layers: &[
-        // Pure.
+        // The protocol and what it carries.
+        "log",
         "pack",
         "frame",
         "definition",
