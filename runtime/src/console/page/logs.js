@@ -24,7 +24,7 @@ const TONES = { warn: "warn", error: "bad" };
  * @returns {Page}
  */
 export function logsPage({ refresh: now }) {
-  const wanted = search("Search messages and fields", now);
+  const wanted = search("Search for text", now);
   const service = new Choice("service", { "aria-label": "Service" }, now);
   const node = new Choice("node", { "aria-label": "Node" }, now);
   const level = new Choice("level", { "aria-label": "Level" }, now);
