@@ -53,6 +53,33 @@ async def test_records_and_exceptions_are_below_their_handler(qmesh_node: Tempor
     assert 'raise KeyError("pear")' in raised["exception.stacktrace"]
 
 
+def test_the_node_gets_only_what_the_log_handlers_write(site: Site) -> None:
+    script = """
+import asyncio, logging, os, qmesh, subprocess
+
+class Redacting(logging.Formatter):
+    def format(self, record):
+        return super().format(record).replace("secret", "***")
+
+handler = logging.StreamHandler()
+handler.setFormatter(Redacting())
+handler.addFilter(lambda record: record.name != "private")
+logging.getLogger().addHandler(handler)
+
+async def main():
+    await qmesh.publish("started", "")
+    logging.getLogger("private").warning("a dropped secret")
+    logging.warning("the token is %s", "secret")
+    logging.error("no login", exc_info=ValueError("wrong secret"))
+    await qmesh.publish("logged", "")
+    subprocess.run([os.environ["QMESH_BINARY"], "logs", "-o", "json"], check=True)
+asyncio.run(main())
+"""
+    logs = site.run("-c", script)
+    assert "the token is ***" in logs and "ValueError: wrong ***" in logs
+    assert "secret" not in logs and "dropped" not in logs
+
+
 def test_logging_prints_as_it_does_without_the_package(site: Site) -> None:
     script = """
 import asyncio, logging, qmesh
