@@ -46,7 +46,7 @@ mod trace;
 mod tracer;
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 #[cfg(feature = "opentelemetry")]
 use opentelemetry::{metrics::MeterProvider, trace::TracerProvider};
@@ -163,6 +163,9 @@ impl Telemetry {
         let by_name_metrics = meter.as_ref().map(ByNameMetrics::new);
         let watch = Some(Arc::new(Watch::new(name)));
         let omits_causes = config.trace_causes == Some(false);
+        if let Some(exporters) = &self.exporters {
+            exporters.omits_causes.fetch_or(omits_causes, Relaxed);
+        }
         Self {
             #[cfg(feature = "tracing-layer")]
             log: logs::TracingLayer::add_node(name, tracer.as_ref(), !omits_causes),

@@ -61,6 +61,9 @@ class Receiver:
     def of(self, signal: str) -> list[Export]:
         return [export for export in self.exports if export.signal == signal]
 
+    def log_targets(self) -> set[str]:
+        return {scope.scope.name for export in self.of("logs") for resource in export.request.resource_logs for scope in resource.scope_logs}
+
     def take(self, signal: str, body: bytes, headers: dict[str, Any]) -> bytes:
         self.exports.append(Export(signal, headers, SIGNALS[signal][1].FromString(body)))
         return b""
@@ -167,7 +170,7 @@ def all_signals_arrive(qmesh: str, folder: Path, protocol: str) -> None:
         # grpcio does not show this header.
         check(protocol == "grpc" or export.headers["content-encoding"] == "gzip", f"{export.headers}")
     check(not re.search(f"{SECRET}|are lost|is ignored", node.log.read_text()), "the log has a secret or a complaint")
-    scopes = {scope.scope.name for export in receiver.of("logs") for resource in export.request.resource_logs for scope in resource.scope_logs}
+    scopes = receiver.log_targets()
     check("qmesh::event" in scopes, f"the logs are of {scopes}")
     check(not [scope for scope in scopes if re.match("h2|hyper|tonic|tower::buffer", scope)], f"the export's own logs are exported: {scopes}")
 
@@ -195,6 +198,15 @@ def a_receiver_without_logs_fails_only_if_they_are_asked_for(qmesh: str, folder:
     check(node.log.read_text().count("logs are lost") == 1, "the failure is not logged once")
 
 
+def without_causes_logs_are_exported_only_if_they_are_asked_for(qmesh: str, folder: Path) -> None:
+    for exporter in ("", "otlp"):
+        receiver = Receiver(folder, "grpc", list(SIGNALS))
+        variables = {"SSL_CERT_FILE": f"{folder}/ca.pem", "QMESH_TRACE_CAUSES": "false", "OTEL_LOGS_EXPORTER": exporter}
+        with serving(qmesh, folder, receiver.variables | variables):
+            pass
+        check(("qmesh::event" in receiver.log_targets()) == bool(exporter), f"with {exporter!r}, the logs are of {receiver.log_targets()}")
+
+
 def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -203,6 +215,7 @@ def main() -> None:
         for protocol in ("grpc", "http/protobuf"):
             for scenario in (all_signals_arrive, an_unknown_authority_is_refused, a_receiver_without_logs_fails_only_if_they_are_asked_for):
                 scenario(os.path.abspath(sys.argv[1]), folder, protocol)
+        without_causes_logs_are_exported_only_if_they_are_asked_for(os.path.abspath(sys.argv[1]), folder)
     print("backends: traces, metrics and logs arrive over gRPC and HTTP, with TLS and headers")
 
 

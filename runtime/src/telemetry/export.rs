@@ -343,7 +343,12 @@ fn logger_provider(
         .with_max_export_batch_size(batches.batch)
         .with_scheduled_delay(batches.delay);
     let batches = BatchLogProcessor::builder(thread.logs(target)?).with_batch_config(batches.build()).build();
-    let queue = LogQueue { batches, is_ending: Arc::clone(&thread.is_ending) };
+    let queue = LogQueue {
+        batches,
+        is_ending: Arc::clone(&thread.is_ending),
+        is_optional: target.is_optional,
+        exporters: Arc::clone(&thread.exporters),
+    };
     Ok(SdkLoggerProvider::builder().with_resource(resource.clone()).with_log_processor(queue).build())
 }
 

@@ -1,5 +1,7 @@
 //! The state of a process's OTLP exporters, which its nodes report.
 
+use std::sync::atomic::AtomicBool;
+
 use parking_lot::Mutex;
 
 use crate::supervisor::TaskGroup;
@@ -9,6 +11,8 @@ use crate::supervisor::TaskGroup;
 pub(crate) struct Exporters {
     /// Their row in the supervision tree. The node that starts last reports their panics.
     pub(crate) tasks: TaskGroup,
+    /// Set once a node has `Config::trace_causes` switched off.
+    pub(super) omits_causes: AtomicBool,
     signals: Mutex<Vec<SignalState>>,
 }
 

@@ -18,7 +18,7 @@ use opentelemetry_sdk::{
     logs::{BatchLogProcessor, LogProcessor, SdkLogRecord},
 };
 
-use crate::telemetry::span::SpanParent;
+use crate::telemetry::{exporters::Exporters, span::SpanParent};
 
 /// The SDK's queue of log records, for a process with nodes.
 #[derive(Debug)]
@@ -26,11 +26,15 @@ pub(super) struct LogQueue {
     pub(super) batches: BatchLogProcessor,
     /// Set for the final flush. The SDK would complain of each later record.
     pub(super) is_ending: Arc<AtomicBool>,
+    /// Whether no variable asks for logs by name. They then stay in a process that omits causes.
+    pub(super) is_optional: bool,
+    pub(super) exporters: Arc<Exporters>,
 }
 
 impl LogProcessor for LogQueue {
     fn event_enabled(&self, _level: Severity, _target: &str, _name: Option<&str>) -> bool {
-        !self.is_ending.load(Relaxed)
+        let is_withheld = self.is_optional && self.exporters.omits_causes.load(Relaxed);
+        !is_withheld && !self.is_ending.load(Relaxed)
     }
 
     fn emit(&self, record: &mut SdkLogRecord, scope: &InstrumentationScope) {
@@ -83,8 +87,12 @@ mod tests {
     #[test]
     fn a_record_has_the_id_of_its_trace_whether_that_is_exported_or_only_retained() {
         let ids = TraceIds::default();
-        let queue =
-            LogQueue { batches: BatchLogProcessor::builder(ids.clone()).build(), is_ending: Arc::default() };
+        let queue = LogQueue {
+            batches: BatchLogProcessor::builder(ids.clone()).build(),
+            is_ending: Arc::default(),
+            is_optional: false,
+            exporters: Arc::default(),
+        };
         let provider = SdkLoggerProvider::builder().with_log_processor(queue).build();
         let in_trace = |id: u128| {
             let span = SpanContext::new(id.into(), 7.into(), TraceFlags::SAMPLED, true, TraceState::NONE);
