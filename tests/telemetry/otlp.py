@@ -19,6 +19,8 @@ from concurrent import futures
 from typing import Any
 
 import grpc
+from opentelemetry.proto.collector.logs.v1 import logs_service_pb2_grpc
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest, ExportLogsServiceResponse
 from opentelemetry.proto.collector.metrics.v1 import metrics_service_pb2_grpc
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest, ExportMetricsServiceResponse
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2_grpc
@@ -77,6 +79,19 @@ class Metrics(metrics_service_pb2_grpc.MetricsServiceServicer):
                     for metric in scope.metrics:
                         self.metrics.setdefault(metric.name, []).append(metric)
         return ExportMetricsServiceResponse()
+
+
+class Logs(logs_service_pb2_grpc.LogsServiceServicer):
+    def __init__(self) -> None:
+        # The trace and span of each record.
+        self.places: set[tuple[bytes, bytes]] = set()
+
+    # gRPC calls the method by this name.
+    def Export(self, request: ExportLogsServiceRequest, context: grpc.ServicerContext) -> ExportLogsServiceResponse:  # noqa: N802
+        for resource in request.resource_logs:
+            for scope in resource.scope_logs:
+                self.places.update([(record.trace_id, record.span_id) for record in scope.log_records])
+        return ExportLogsServiceResponse()
 
 
 def attributes(holder: Any) -> dict[str, Any]:
@@ -210,7 +225,7 @@ def three_processes(qmesh: str, traces: Traces, metrics: Metrics, endpoint: str)
         check(calls == {"echo.Echo/say": 2}, f"the service measured {calls}")
 
 
-def demo(qmesh: str, traces: Traces, endpoint: str) -> None:
+def demo(qmesh: str, traces: Traces, logs: Logs, endpoint: str) -> None:
     command = [qmesh, "demo", "--pace", "60", "-o", "json"]
     environment = {**os.environ, "OTEL_EXPORTER_OTLP_ENDPOINT": endpoint}
     shown = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
@@ -220,6 +235,7 @@ def demo(qmesh: str, traces: Traces, endpoint: str) -> None:
     nodes = {node for node, span in spans if span.kind == Span.SPAN_KIND_SERVER}
     living = {"words-1", "words-2", "words-3", "words-4"} - {report["killed"]}
     check(living <= nodes, f"spans of {nodes}, not of all that lived on: {living}")
+    check(any((span.trace_id, span.span_id) in logs.places for _, span in spans), "no log record names an exported span")
     ids = {span.span_id for _, span in spans}
     roots = [span for _, span in spans if not span.parent_span_id]
     calls = report["calls"] + report["resent"] + report["empty_calls"]
@@ -232,13 +248,14 @@ def demo(qmesh: str, traces: Traces, endpoint: str) -> None:
 def main() -> None:
     qmesh = os.path.abspath(sys.argv[1])
     server = grpc.server(futures.ThreadPoolExecutor(8))
-    traces, metrics = Traces(), Metrics()
+    traces, metrics, logs = Traces(), Metrics(), Logs()
+    logs_service_pb2_grpc.add_LogsServiceServicer_to_server(logs, server)
     trace_service_pb2_grpc.add_TraceServiceServicer_to_server(traces, server)
     metrics_service_pb2_grpc.add_MetricsServiceServicer_to_server(metrics, server)
     endpoint = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
     server.start()
     three_processes(qmesh, traces, metrics, endpoint)
-    demo(qmesh, traces, endpoint)
+    demo(qmesh, traces, logs, endpoint)
     server.stop(None)
     print("otlp: one trace through three processes, and a demo of five, are whole")
 
