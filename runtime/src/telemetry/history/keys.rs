@@ -18,6 +18,8 @@ use crate::{
 const SKETCHES_MAX: usize = 64;
 /// Keys that a service counts at once. Every key with more than one in this many calls is among them.
 const COUNTERS_MAX: usize = 32;
+/// The calls of a slot whose keys are all counted. A million calls give about 4000 samples.
+const FULLY_SAMPLED: u64 = 512;
 /// Keys of a service that are retained each time its sketch is collected.
 const COLLECTED_MAX: usize = 5;
 /// Maximum records of a node. The least busy one is evicted.
@@ -73,7 +75,7 @@ impl KeySketch {
     /// Records a sampled call. `wait` is that of the oldest call in the queue of its entity.
     #[cold]
     pub(crate) fn sample(&self, key: &str, wait: Duration) {
-        self.add(truncated(key), self.sampler.draw(), millis(wait));
+        self.add(truncated(key), self.sampler.draw(FULLY_SAMPLED), millis(wait));
     }
 
     /// Records the wait at an entity that has refused a call. The sample may miss such a key on a busy node.

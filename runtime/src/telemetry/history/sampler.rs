@@ -4,10 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use crate::random::Random;
 
-/// This many calls of each slot are all sampled. After them, the gap between samples grows with the count, so a
-/// million calls give about 700 samples.
-const FULLY_SAMPLED: u64 = 64;
-
 /// The calls of the current slot.
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
@@ -16,6 +12,8 @@ pub(super) struct Sampler {
     next: AtomicU64,
     /// The count at the last sample.
     last: AtomicU64,
+    /// The samples of all slots, which seed the gaps.
+    draws: AtomicU64,
 }
 
 impl Sampler {
@@ -31,10 +29,12 @@ impl Sampler {
     }
 
     /// Schedules the next sample, and returns the number of calls that this one stands for. The gaps are random,
-    /// so that a periodic load is represented evenly.
-    pub(super) fn draw(&self) -> u64 {
+    /// so that a periodic load is represented evenly. The first `fully_sampled` calls of a slot have none, and
+    /// later gaps grow with the count.
+    pub(super) fn draw(&self, fully_sampled: u64) -> u64 {
         let calls = self.calls();
-        let gap = Random::seeded(calls).next() % (2 * (calls / FULLY_SAMPLED) + 1);
+        let random = Random::seeded(self.draws.fetch_add(1, Relaxed)).next();
+        let gap = random % (2 * (calls / fully_sampled) + 1);
         self.next.store(calls + gap, Relaxed);
         calls.saturating_sub(self.last.swap(calls, Relaxed)).max(1)
     }

@@ -18,6 +18,8 @@ use crate::{
 
 /// Maximum series of a node, each of at most 12 KiB. Further methods share the series `_OTHER`.
 const SERIES_MAX: usize = 384;
+/// The calls of a slot that are all measured. A million calls give about 700 samples.
+const FULLY_SAMPLED: u64 = 64;
 
 /// All series of a node.
 #[derive(Default)]
@@ -159,7 +161,7 @@ impl Series {
     /// Starts to measure a call that began at `since`.
     #[cold]
     pub(crate) fn sample(self: &Arc<Self>, since: Instant) -> Sample {
-        Sample { series: Arc::clone(self), weight: self.sampler.draw(), since }
+        Sample { series: Arc::clone(self), weight: self.sampler.draw(FULLY_SAMPLED), since }
     }
 
     /// Counts calls without sampling them.

@@ -51,7 +51,7 @@ async fn a_busy_key_is_found_among_a_million_others() {
     }
     let busiest = read(&history, "s").keys.into_iter().max_by_key(|key| key.calls).unwrap();
     assert_eq!(busiest.key.as_deref(), Some("busy"));
-    assert!((50_000..200_000).contains(&busiest.calls), "{busiest:?}");
+    assert!((70_000..130_000).contains(&busiest.calls), "{busiest:?}");
 }
 
 #[tokio::test(start_paused = true)]
