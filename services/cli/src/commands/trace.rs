@@ -32,14 +32,14 @@ const CAUSE_CHARS: usize = 60;
   qmesh trace                                 failed, or slower than 100ms
   qmesh trace --all --service echo.Echo       all traces of a service
   qmesh trace --outcome deadline_exceeded     calls with this outcome
-  qmesh trace --key ada --text checksum       failures of an entity, by text
+  qmesh trace --by-key ada --text checksum    failures of an entity, by text
   qmesh trace --since 14:30 --until 14:35     failed or slow at that time
   qmesh trace 3f2a91                          one trace, across all nodes
   qmesh trace 3f2a91 --spans                  with attempts, queues and handlers
   qmesh why 3f2a91                            how the call was routed
 
 Nodes keep recent traces in memory for a while. Slow and failed traces are kept longer, as are traces from \
-`qmesh call`, which prints its trace id on failure. --method, --key and --text match nested calls too.
+`qmesh call`, which prints its trace id on failure. --method, --by-key and --text match nested calls too.
 
 FROM is the node that made the call. `qmesh call` asks a node to call for it; `qmesh why` names both.")]
 pub(crate) struct Args {
@@ -56,8 +56,8 @@ pub(crate) struct Args {
     #[arg(long, conflicts_with = "id")]
     method: Option<String>,
     /// Only calls of the entity with this key.
-    #[arg(long, conflicts_with = "id")]
-    key: Option<String>,
+    #[arg(long, value_name = "KEY", conflicts_with = "id")]
+    by_key: Option<String>,
     /// Only calls whose error or log events contain this text.
     #[arg(long, conflicts_with = "id")]
     text: Option<String>,
@@ -183,7 +183,7 @@ impl Args {
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let mut filter = TraceFilter::default();
         filter.method.clone_from(&self.method);
-        filter.key.clone_from(&self.key);
+        filter.key.clone_from(&self.by_key);
         filter.text.clone_from(&self.text);
         filter.outcome.clone_from(&self.outcome);
         filter.min_ms = self.slower.map_or(0, millis);
@@ -196,7 +196,7 @@ impl Args {
     }
 
     const fn is_search(&self) -> bool {
-        self.method.is_some() || self.key.is_some() || self.text.is_some() || self.until.is_some()
+        self.method.is_some() || self.by_key.is_some() || self.text.is_some() || self.until.is_some()
     }
 }
 

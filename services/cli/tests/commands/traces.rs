@@ -82,7 +82,7 @@ async fn a_failure_is_found_by_its_text_and_shown_with_it() {
         let shown = host.run(&[command, id]).await.stdout;
         assert!(shown.contains("bad checksum"), "{shown}");
     }
-    for other in [["--method", "say"], ["--key", "ada"], ["--until", "1h"]] {
+    for other in [["--method", "say"], ["--by-key", "ada"], ["--until", "1h"]] {
         let found = host.json(&[&["trace"][..], &other].concat()).await;
         assert_eq!(found, Value::Array(Vec::new()), "{other:?}");
     }
