@@ -410,7 +410,7 @@ impl Context {
 
     /// Spawns a task that is dropped when the service stops or restarts. The task's calls inherit no
     /// limits from this call. It logs within this call's span, like the handler, and with qmesh's `tracing` layer it
-    /// continues this call's trace.
+    /// continues this call's trace for a minute.
     pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         task::spawn_in(&self.scope.core.tasks, LogSpan::current().around(work));
     }

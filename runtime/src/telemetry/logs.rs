@@ -6,6 +6,7 @@
 //! The subscriber owns the layer, and a node finds it there when it starts (`node_log`). So this module has no
 //! process-wide state of its own.
 
+mod audience;
 mod entered;
 mod fields;
 mod layer;
@@ -15,6 +16,7 @@ mod record;
 mod source;
 mod store;
 
+pub(crate) use entered::ExitGuard;
 pub use layer::TracingLayer;
 pub(crate) use node_log::NodeLog;
 #[cfg(feature = "run")]

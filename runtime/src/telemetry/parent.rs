@@ -83,6 +83,8 @@ pub fn within<F: Future>(parent: impl Into<TraceParent>, work: F) -> Within<F> {
 /// Runs `work` so that its calls belong to the trace of `parent`.
 pub(crate) fn adopt<T>(parent: &Context, work: impl FnOnce() -> T) -> T {
     let _attached = parent.clone().attach();
+    #[cfg(feature = "tracing-layer")]
+    let _exit = super::logs::ExitGuard::begin();
     inherited::adopt_trace(work)
 }
 

@@ -163,6 +163,8 @@ impl Observer for HandlerObserver {
     /// Makes the call's trace context the current one while the handler is polled.
     fn poll_within(&self, poll: &mut dyn FnMut()) {
         let _attached = self.context.clone().map(Context::attach);
+        #[cfg(feature = "tracing-layer")]
+        let _exit = super::logs::ExitGuard::begin();
         poll();
     }
 

@@ -49,6 +49,11 @@ impl Kitchen for Cook {
         };
         tokio::spawn(later(cx.client()).in_current_span());
         cx.spawn(later(cx.client()));
+        let too_late = later(cx.client());
+        cx.spawn(async {
+            sleep(secs(61)).await;
+            too_late.await;
+        });
         cx.trace_id()
     }
 
@@ -115,16 +120,25 @@ async fn spans_and_events_are_below_their_handler_with_their_fields_and_calls() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn spawned_tasks_continue_the_trace_and_other_tasks_do_not() {
+async fn spawned_tasks_continue_the_trace_for_a_minute() {
     let _layer = install_layer();
     let nodes = start(&TestMesh::new()).await;
     let kitchen = nodes[1].client::<KitchenClient>();
     let trace = kitchen.spawn().await.unwrap().unwrap();
-    sleep(secs(1)).await;
+    sleep(secs(62)).await;
     let spans = nodes[0].trace(&trace);
     let below = |name, parent| named(&spans, name).iter().filter(|(found, _)| *found == parent).count();
     assert_eq!((below("prepare", "handler"), below("tests.Kitchen/fetch", "prepare")), (2, 2), "{spans:#?}");
+    TestMesh::shut_down(nodes).await;
+}
 
+#[tokio::test(start_paused = true)]
+async fn a_guard_that_is_held_across_an_await_passes_no_trace_to_other_tasks() {
+    // This filter disables the span of the call.
+    let filter = EnvFilter::new("mesh=info");
+    let _layer = subscribe(tracing_subscriber::registry().with(filter).with(TracingLayer::new()));
+    let nodes = start(&TestMesh::new()).await;
+    let kitchen = nodes[1].client::<KitchenClient>();
     let holding = tokio::spawn(kitchen.hold());
     sleep(millis(5)).await;
     assert!(qmesh::trace::TraceParent::resumable().is_none());
@@ -216,6 +230,16 @@ async fn a_record_has_the_trace_of_an_unrecorded_handler_and_of_within() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_causes_that_a_listener_hides_are_withheld_by_default() {
+    let (_layer, mesh) = (install_layer(), TestMesh::new());
+    let node = mesh.node("node-0").start().await.unwrap();
+    warn!(target: "qmesh::ingress", cause = "secret", "an external call has failed");
+    let page = logs(&mesh, json!({ "filter": { "text": "secret" } })).await;
+    assert!(page.has_withheld && page.records.is_empty(), "{page:?}");
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn records_and_fields_follow_the_setting_for_causes() {
     for trace_causes in [None, Some(true), Some(false)] {
         let (_layer, mesh, mut config) = (install_layer(), TestMesh::new(), Config::default());
@@ -223,6 +247,7 @@ async fn records_and_fields_follow_the_setting_for_causes() {
         let kitchen = KitchenServer::new(|| Cook).authorize(|_, _, _| Decision::Allow);
         let node = mesh.node("node-0").config(config).serve(kitchen).start().await.unwrap();
         let trace = node.client::<KitchenClient>().cook("secret".to_owned()).await.unwrap().unwrap();
+        info!("a secret outside a handler");
         let answer = query_logs(&mesh, json!({ "filter": { "text": "secret" } })).await;
         assert_eq!(answer.to_string().contains("secret"), trace_causes == Some(true), "{answer}");
         assert_eq!(answer["logs"]["has_withheld"] == true, trace_causes.is_none(), "{answer}");

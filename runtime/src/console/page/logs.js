@@ -54,7 +54,7 @@ export function logsPage({ refresh: now }) {
       if (answer.logs) found.add(name, answer.logs);
       else missing.push(`No logs of ${name}: ${answer.failed?.detail ?? answer.unknown}`);
     }
-    for (const name of found.withholding) missing.push(`${name} withholds records, since it restricts its callers. See --trace-causes.`);
+    for (const name of found.withholding) missing.push(`${name} withholds records that may quote a restricted service. See --trace-causes.`);
     service.offer(names(services.map(({ name }) => name), "all services"));
     node.offer(names(Object.keys(answers), "all nodes"));
     list.show(found.records, found.choice);

@@ -6,9 +6,10 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    time::UNIX_EPOCH,
+    time::{Duration, UNIX_EPOCH},
 };
 
+use tokio::time::Instant;
 use tracing::{
     Dispatch, Event, Metadata, Subscriber,
     span::{self, Attributes, Id},
@@ -20,6 +21,7 @@ use tracing_subscriber::{
 };
 
 use super::{
+    audience::Audience,
     entered,
     fields::Fields,
     node_log::{NodeLog, ProcessLog},
@@ -44,6 +46,9 @@ use crate::{
     },
     time::duration::micros,
 };
+
+/// How long a span passes its trace to a spawned task. A task that runs forever must not record its calls forever.
+const TASK_TRACE_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Puts the program's `tracing` spans and events into the traces of its handlers, and retains recent events for
 /// `qmesh logs` and the console.
@@ -72,8 +77,10 @@ struct CallScope {
     node: Option<Arc<NodeLog>>,
     service: Option<Arc<str>>,
     method: Option<&'static str>,
-    /// The trace, for tasks that are spawned in the span.
-    context: Option<Context>,
+    /// Whether `service` is only the name of the contract, which may be served under another.
+    is_guessed: bool,
+    /// The trace, for tasks that are spawned in the span, and when the span was created.
+    trace: Option<(Context, Instant)>,
 }
 
 impl TracingLayer {
@@ -105,7 +112,8 @@ impl TracingLayer {
         span.as_span().with_subscriber(|(id, dispatch)| {
             if let Some(span) = dispatch.downcast_ref::<Registry>().and_then(|registry| registry.span(id)) {
                 let (node, service) = (Some(Arc::clone(node)), Some(Arc::clone(service)));
-                span.extensions_mut().replace(CallScope { node, service, method: Some(method), context });
+                let (method, trace) = (Some(method), context.map(|context| (context, Instant::now())));
+                span.extensions_mut().replace(CallScope { node, service, method, is_guessed: false, trace });
             }
         });
     }
@@ -136,7 +144,7 @@ impl TracingLayer {
     fn context_in<'a, S: LookupSpan<'a>>(&self, span: &SpanRef<'a, S>) -> Option<Context> {
         match program_span(span) {
             Some(program_span) => program_span.context(&|| self.exporter(&span.id())),
-            None => span.extensions().get::<CallScope>()?.context.clone(),
+            None => Some(span.extensions().get::<CallScope>()?.trace.as_ref()?.0.clone()),
         }
     }
 
@@ -169,6 +177,7 @@ impl TracingLayer {
         // The records of a worker, and those of the `log` crate, come from one place in the code.
         let logger = fields.iter().find(|field| field.key.as_str() == "logger").map(|it| it.value.as_str());
         let class = Class::new(&[metadata.name(), &target, logger.as_deref().unwrap_or_default()], &message);
+        let audience = Audience::of(&target, &fields, call.service.is_some() && !call.is_guessed);
         let node = call.node.map(|node| Arc::clone(&node.name));
         let record = Record {
             seq: 0,
@@ -176,6 +185,7 @@ impl TracingLayer {
             level: (*metadata.level()).into(),
             target,
             origin: Origin { node, service: call.service, method: call.method },
+            audience,
             trace: position.map(|position| position.trace).or(late_trace),
             is_late: late_trace.is_some(),
             message: message.into(),
@@ -198,6 +208,12 @@ fn program_span<'a, S: LookupSpan<'a>>(span: &SpanRef<'a, S>) -> Option<Arc<Prog
     span.extensions().get().cloned()
 }
 
+fn is_too_old<'a, S: LookupSpan<'a>>(span: &SpanRef<'a, S>) -> bool {
+    let of_call = || Some(span.extensions().get::<CallScope>()?.trace.as_ref()?.1);
+    let since = program_span(span).map(|program_span| program_span.since).or_else(of_call);
+    since.is_some_and(|since| since.elapsed() > TASK_TRACE_TIME_MAX)
+}
+
 /// The call or job in which a span is, without its trace.
 fn enclosing_call<'a, S: LookupSpan<'a>>(span: Option<&SpanRef<'a, S>>) -> CallScope {
     for span in span.into_iter().flat_map(SpanRef::scope) {
@@ -206,7 +222,7 @@ fn enclosing_call<'a, S: LookupSpan<'a>>(span: Option<&SpanRef<'a, S>>) -> CallS
                 node: node.clone(),
                 service: service.clone(),
                 method: *method,
-                context: None,
+                ..CallScope::default()
             };
         }
     }
@@ -214,6 +230,7 @@ fn enclosing_call<'a, S: LookupSpan<'a>>(span: Option<&SpanRef<'a, S>>) -> CallS
     inherited::handler().map_or_else(CallScope::default, |handler| CallScope {
         service: Some(Arc::from(*handler.contract)),
         method: Some(handler.method.name),
+        is_guessed: true,
         ..CallScope::default()
     })
 }
@@ -250,7 +267,8 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for TracingLayer {
             if let Some(span) = (metadata.name() != "call").then(|| spans.span(id)).flatten() {
                 let service = fields().others.into_iter().find(|field| field.key.as_str() == "service");
                 let service = service.map(|service| Arc::from(service.value.as_str()));
-                let scope = CallScope { service, context: current_context(), ..CallScope::default() };
+                let trace = current_context().map(|context| (context, Instant::now()));
+                let scope = CallScope { service, trace, ..CallScope::default() };
                 span.extensions_mut().replace(scope);
             }
             return;
@@ -289,7 +307,9 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for TracingLayer {
         if is_traced && span.metadata().target() == LogSpan::TARGET {
             // The current trace is the call's own, or one that the program has chosen.
             entered::enter(id, None);
-        } else if let Some(context) = self.context_in(&span) {
+        } else if let Some(context) = self.context_in(&span)
+            && (is_traced || !is_too_old(&span))
+        {
             entered::enter(id, Some(context));
         }
     }

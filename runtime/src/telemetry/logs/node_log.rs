@@ -8,6 +8,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
+    audience::may_read_everything,
     record::{self, Record},
     store::LogStore,
 };
@@ -62,7 +63,7 @@ impl ProcessLog {
 }
 
 impl NodeLog {
-    /// The latest matching records after a sequence number.
+    /// The latest matching records after a sequence number. `may_read(None)` stands for all services.
     pub(crate) fn page(&self, filter: &LogFilter, after: u64, may_read: MayRead<'_>) -> LogPage {
         self.search(filter, after, &|record| record.may_match(filter), may_read)
     }
@@ -76,7 +77,10 @@ impl NodeLog {
     ) -> Vec<SpanInfo> {
         let filter = LogFilter { trace: Some(prefix.to_owned()), ..LogFilter::default() };
         let recorded = spans.len();
-        for record in self.search(&filter, 0, &|record| record.is_late, may_read).records {
+        let may_read = |service: Option<&str>| {
+            if service.is_some() { may_read(service) } else { may_read_everything(may_read) }
+        };
+        for record in self.search(&filter, 0, &|record| record.is_late, &may_read).records {
             spans.push(record::event_span(record, &spans[..recorded]));
         }
         spans
@@ -103,7 +107,7 @@ impl NodeLog {
                 return false;
             }
             // This comes before the search for the text, which would reveal a withheld record.
-            let is_readable = may_read(record.origin.service.as_deref());
+            let is_readable = record.audience.includes(may_read, record.origin.service.as_deref());
             page.has_withheld |= !is_readable;
             is_readable && text.as_deref().is_none_or(|text| record.mentions(text))
         });

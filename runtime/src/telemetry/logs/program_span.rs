@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{fields::Fields, node_log::NodeLog};
 use crate::telemetry::{
@@ -18,6 +19,7 @@ use crate::telemetry::{
 #[derive(Debug)]
 pub(super) struct ProgramSpan {
     node: Arc<NodeLog>,
+    pub(super) since: Instant,
     /// The tracer may log, so this is never locked while the tracer runs.
     state: Mutex<State>,
 }
@@ -46,7 +48,11 @@ impl ProgramSpan {
     pub(super) fn new(node: Arc<NodeLog>, name: &'static str, fields: Fields, parent: Context) -> Self {
         let attributes = vec![KeyValue::new(names::NODE, node.name.to_string())];
         let new = NewSpan { attributes, ..NewSpan::internal(name, Moment::now()) };
-        Self { node, state: Mutex::new(State { unstarted: Some((new, parent)), fields, ..State::default() }) }
+        Self {
+            node,
+            since: Instant::now(),
+            state: Mutex::new(State { unstarted: Some((new, parent)), fields, ..State::default() }),
+        }
     }
 
     /// Starts the span if necessary. Returns `None` while `exporter` runs, which may enter the span again.

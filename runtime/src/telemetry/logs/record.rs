@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use super::audience::Audience;
 use crate::{
     collections::CollectByInsert as _,
     report::{LogFilter, LogLevel, LogRecord, SpanInfo},
@@ -20,6 +21,7 @@ pub(super) struct Record {
     pub(super) level: LogLevel,
     pub(super) target: Cow<'static, str>,
     pub(super) origin: Origin,
+    pub(super) audience: Audience,
     pub(super) trace: Option<TraceId>,
     /// Whether its handler was not recorded, so that only this record tells the trace of it.
     pub(super) is_late: bool,

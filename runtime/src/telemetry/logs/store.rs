@@ -97,7 +97,10 @@ impl LogStore {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::{logs::record::Origin, open_telemetry::KeyValue};
+    use crate::telemetry::{
+        logs::{audience::Audience, record::Origin},
+        open_telemetry::KeyValue,
+    };
 
     fn add(store: &mut LogStore, place: &str, message: &str) {
         let record = Record {
@@ -106,6 +109,7 @@ mod tests {
             level: LogLevel::Error,
             target: "shop".into(),
             origin: Origin::default(),
+            audience: Audience::Service,
             trace: None,
             is_late: false,
             message: message.into(),

@@ -192,7 +192,7 @@ impl Reader {
                 Ok(page) => {
                     if page.has_withheld {
                         notices.insert(format!(
-                            "{node} withholds records, since it restricts its callers; see --trace-causes"
+                            "{node} withholds records that may quote a restricted service; see --trace-causes"
                         ));
                     }
                     unread.omitted += page.omitted;
