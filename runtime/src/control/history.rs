@@ -51,21 +51,25 @@ fn update(node: &NodeInner) {
     node.history().update(queues, node.events(), node.clock().now_ms());
 }
 
+/// Updates the history, and lets `read` look at it.
+fn look<T>(node: &NodeInner, read: impl FnOnce(ServiceFacts<'_>) -> T) -> T {
+    update(node);
+    read(ServiceFacts {
+        is_internal: &|service| node.knows_as_internal(service),
+        shows_keys: &|service| node.shows_causes(Some(service)),
+        shows_queues: &|service| node.shows_queues(service),
+    })
+}
+
 /// Returns the node's part of the history.
 pub(super) fn of_node(node: &NodeInner, query: &HistoryQuery) -> NodeHistory {
-    update(node);
-    let (is_internal, shows_keys) =
-        (&|it: &str| node.knows_as_internal(it), &|it: &str| node.shows_causes(Some(it)));
-    let part = node.history().read(query, ServiceFacts { is_internal, shows_keys });
+    let part = look(node, |services| node.history().read(query, services));
     NodeHistory { slow_us: micros(node.config().slow_call), ..part }
 }
 
 /// Returns the problems that the node's history shows now.
 pub(super) fn findings(node: &NodeInner) -> Vec<Finding> {
-    update(node);
-    let (is_internal, shows_keys) =
-        (&|it: &str| node.knows_as_internal(it), &|it: &str| node.shows_causes(Some(it)));
-    node.history().findings(node.name(), ServiceFacts { is_internal, shows_keys })
+    look(node, |services| node.history().findings(node.name(), services))
 }
 
 /// Returns the history of the mesh.

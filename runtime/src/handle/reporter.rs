@@ -43,7 +43,7 @@ impl Reporter<'_> {
 
     /// Adds queues of your own to the node's [history](crate::Node::history), and makes `qmesh doctor` report
     /// those that keep growing. `read` is called every two seconds until the node stops, must be quick, and must not
-    /// hold a `NodeRef`. Only its 16 deepest backlogs count. Every member can read their names.
+    /// hold a `NodeRef`. Only its 16 deepest backlogs count. Their names follow [`Config::trace_causes`](crate::Config::trace_causes).
     pub fn add_backlogs(&self, read: impl Fn() -> Vec<Backlog> + Send + Sync + 'static) {
         self.0.history().add_source(Arc::new(read));
     }

@@ -70,6 +70,7 @@ impl NodeInner {
 
     /// Forgets the dead node called `name`. Returns whether such a node was known.
     pub(crate) fn forget_dead(&self, name: &str) -> bool {
+        self.history().forget_crashes(name);
         let mut was_known = self.diagnostics().dead_nodes.lock().forget(name);
         self.parts.peer_store.change(|known| was_known |= known.mark_as_left(name));
         was_known

@@ -39,6 +39,11 @@ impl NodeInner {
         self.config().trace_causes.unwrap_or_else(|| !is_internal() && !self.may_refuse_members(service))
     }
 
+    /// Whether every member may read the names of a service's own queues, such as mailboxes.
+    pub(crate) fn shows_queues(&self, service: &str) -> bool {
+        self.config().trace_causes.unwrap_or_else(|| !self.may_refuse_members(Some(service)))
+    }
+
     /// Without a service, only the rules of the node and the mesh count.
     fn may_refuse_members(&self, service: Option<&str>) -> bool {
         let has_own_rules = |service| {

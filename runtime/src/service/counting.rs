@@ -26,7 +26,8 @@ impl ServiceCore {
     #[cold]
     fn sample(&self, method: usize, queued_at: Instant, inherited: &mut Inherited) {
         if let Some(series) = self.history.for_sample(method, &|| self.find_series(method)) {
-            let sample = series.sample(queued_at);
+            let is_one_way = self.methods.get(method).is_some_and(|method| method.one_way);
+            let sample = if is_one_way { series.sample_send(queued_at) } else { series.sample(queued_at) };
             let observer = inherited.take_observer();
             inherited.set_observer(Box::new(SampledHandler { sample, observer }));
         }

@@ -12,7 +12,13 @@ mod sampled;
 mod sampler;
 mod series;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use qmesh_discovery::Change;
@@ -52,6 +58,8 @@ pub(crate) struct History {
     /// The time at `epoch`, on the timeline whose multiples of [`SLOT_MS`] are the starts of slots.
     epoch_ms: u64,
     sources: Mutex<Vec<BacklogSource>>,
+    /// The period of [`READ_EVERY_MS`] in which the sources were last read, counted from 1.
+    read_period: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -75,8 +83,8 @@ struct Reading<'a> {
 impl History {
     /// Creates the history of a node that starts at this Unix time.
     pub(crate) fn new(unix_ms: u64) -> Self {
-        let (sources, state) = Default::default();
-        Self { epoch: Instant::now(), epoch_ms: unix_ms % SLOT_MS, sources, state }
+        let (sources, read_period, state) = Default::default();
+        Self { epoch: Instant::now(), epoch_ms: unix_ms % SLOT_MS, sources, read_period, state }
     }
 
     fn now_ms(&self) -> u64 {
@@ -107,10 +115,18 @@ impl History {
         self.state.lock().marks.add_change(change, since, self.now_ms());
     }
 
+    /// Keeps the past deaths of a node from counting as a crash loop. They stay marked.
+    pub(crate) fn forget_crashes(&self, node: &str) {
+        self.state.lock().marks.forget_crashes(node);
+    }
+
     /// Closes the slot if it has ended, and records the backlogs and the new events. `queues` are the backlogs of
     /// the node's services, and `unix_ms` is the time by the clock of its events.
     pub(crate) fn update(&self, mut queues: Vec<Backlog>, events: &EventLog, unix_ms: u64) {
-        let sources = self.sources.lock().clone();
+        // Queries must not make the node read its sources more often than its own loop does.
+        let period = self.now_ms() / READ_EVERY_MS + 1;
+        let is_due = self.read_period.swap(period, Relaxed) != period;
+        let sources = if is_due { self.sources.lock().clone() } else { Vec::new() };
         queues.extend(sources.iter().flat_map(|source| backlogs::deepest(source())));
         let State { slot, series, backlogs, keys, marks } = &mut *self.state.lock();
         let now_ms = self.now_ms();
@@ -142,7 +158,7 @@ impl History {
         let (state, reading) = (self.state.lock(), Reading { query, now_ms: self.now_ms() });
         NodeHistory {
             calls: state.series.read(reading, state.slot, services.is_internal),
-            backlogs: state.backlogs.read(reading),
+            backlogs: state.backlogs.read(reading, services.shows_queues),
             keys: state.keys.read(reading, services.shows_keys),
             marks: state.marks.read(reading),
             slow_us: 0,

@@ -446,9 +446,9 @@ impl MailboxState {
         self.rows() > 0 || !self.receivers.is_empty() || Arc::strong_count(&self.handover_lock) > 1
     }
 
-    /// Whether it has any message that is not a dead letter.
-    pub(super) const fn has_messages(&self) -> bool {
-        self.live.usage.messages > 0
+    /// The number of messages that are neither delayed nor dead letters.
+    pub(super) const fn due(&self) -> u64 {
+        self.live.usage.messages.saturating_sub(self.live.delayed)
     }
 
     pub(super) fn report_row(&self, now: u64) -> MailboxRow {

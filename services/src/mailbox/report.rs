@@ -23,6 +23,8 @@ use crate::{
 /// Maximum mailboxes that a report lists: first those with problems, then the fullest. The rest are only
 /// counted.
 const ROWS_MAX: usize = 1000;
+/// Maximum mailboxes that the node's history gets at a time, the fullest first.
+const BACKLOGS_MAX: usize = 16;
 
 /// The mailboxes of one instance.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,7 +156,7 @@ impl Instance {
     }
 }
 
-/// The messages that are due and wait for a receiver, by mailbox.
+/// The messages that are due and wait for a receiver, in the fullest mailboxes.
 fn backlogs(instance: &Instance) -> Vec<Backlog> {
     let now = instance.now().unix_ms;
     let backlog = |row: MailboxRow| Backlog {
@@ -164,8 +166,11 @@ fn backlogs(instance: &Instance) -> Vec<Backlog> {
         queue: row.name,
     };
     instance.with(|state| {
-        let filled = state.mailboxes.values().filter(|queues| queues.has_messages());
-        filled.map(|queues| backlog(queues.report_row(now))).collect()
+        let mut fullest = Vec::from_iter(state.mailboxes.values().filter(|queues| queues.due() > 0));
+        if fullest.len() > BACKLOGS_MAX {
+            fullest.select_nth_unstable_by_key(BACKLOGS_MAX, |queues| Reverse(queues.due()));
+        }
+        fullest.into_iter().take(BACKLOGS_MAX).map(|queues| backlog(queues.report_row(now))).collect()
     })
 }
 

@@ -31,7 +31,7 @@ pub struct Backlog {
 pub(super) struct Backlogs(pub(super) Vec<Queue>);
 
 pub(super) struct Queue {
-    service: Box<str>,
+    pub(super) service: Box<str>,
     pub(super) name: Box<str>,
     /// The slots with a backlog, oldest first.
     pub(super) peaks: VecDeque<Peak>,
@@ -83,7 +83,12 @@ impl Backlogs {
         });
     }
 
-    pub(super) fn read(&self, reading: Reading<'_>) -> Vec<BacklogSeries> {
+    /// Omits the named queues of a service unless `shows_queues` allows them.
+    pub(super) fn read(
+        &self,
+        reading: Reading<'_>,
+        shows_queues: &dyn Fn(&str) -> bool,
+    ) -> Vec<BacklogSeries> {
         let series = |queue: &Queue| {
             let mut steps: Vec<BacklogStep> = Vec::new();
             for peak in &queue.peaks {
@@ -99,7 +104,10 @@ impl Backlogs {
             let (service, queue) = (queue.service.to_string(), queue.name.to_string());
             (!steps.is_empty()).then_some(BacklogSeries { service, queue, steps })
         };
-        self.0.iter().filter(|queue| reading.selects(&queue.service)).filter_map(series).collect()
+        let is_wanted = |queue: &&Queue| {
+            reading.selects(&queue.service) && (queue.name.is_empty() || shows_queues(&queue.service))
+        };
+        self.0.iter().filter(is_wanted).filter_map(series).collect()
     }
 }
 

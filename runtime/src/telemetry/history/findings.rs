@@ -10,6 +10,7 @@ use super::{
 use crate::{
     collections::VecMap,
     report::{Finding, history::key_phrase},
+    telemetry::names::OTHER,
     time::duration::HumanDuration,
 };
 
@@ -30,8 +31,9 @@ const CRASH_REPORTED_MS: u64 = 60_000;
 /// A problem with calls lasts if it shows in [`LASTING_SLOTS`] of the latest slots, including the current one.
 const RECENT_SLOTS: u32 = 4;
 const LASTING_SLOTS: u32 = 3;
-/// Minimum failures of an instance that fails every call.
-const FAILURES_MIN: u64 = 10;
+/// Minimum failures of an instance that fails every call. A client that polls once a second, and gets an expected
+/// error, stays below this.
+const FAILURES_MIN: u64 = 50;
 /// The percentage that counts as every call. Calls that are still running make up the rest.
 const ALL_PERCENT: u64 = 95;
 
@@ -49,6 +51,8 @@ pub(crate) struct ServiceFacts<'a> {
     pub(crate) is_internal: &'a dyn Fn(&str) -> bool,
     /// Whether every member may read its keys.
     pub(crate) shows_keys: &'a dyn Fn(&str) -> bool,
+    /// Whether every member may read the names of its queues.
+    pub(crate) shows_queues: &'a dyn Fn(&str) -> bool,
 }
 
 /// The recent calls that one service has handled.
@@ -67,7 +71,8 @@ impl History {
         let mut found = state.crash_loops(self.now_ms());
         found.extend(state.failing_services(node, services.is_internal));
         found.extend(state.hot_keys(node, services));
-        found.extend(state.backlogs.0.iter().filter_map(|queue| growing_backlog(queue, state.slot)));
+        found
+            .extend(state.backlogs.0.iter().filter_map(|queue| growing_backlog(queue, state.slot, services)));
         found
     }
 }
@@ -80,7 +85,7 @@ impl State {
     fn crash_loops(&self, now_ms: u64) -> Vec<Finding> {
         // The number of deaths of each node, and the age of the last.
         let mut nodes: VecMap<&str, (u64, u64)> = VecMap::new();
-        for death in self.marks.deaths() {
+        for death in self.marks.crashes() {
             let ago_ms = now_ms.saturating_sub(death.at_ms);
             if ago_ms < CRASH_WINDOW_MS {
                 let known = nodes.entry(&death.node).or_default();
@@ -109,13 +114,17 @@ impl State {
         });
         let finding = |(service, Handled { calls, failed, failing_slots }): (String, Handled)| {
             let fails_all = failed >= FAILURES_MIN && failed * 100 >= calls * ALL_PERCENT;
-            if !fails_all || failing_slots.count_ones() < LASTING_SLOTS || is_internal(&service) {
+            if !fails_all
+                || failing_slots.count_ones() < LASTING_SLOTS
+                || service == OTHER
+                || is_internal(&service)
+            {
                 return None;
             }
             let what =
                 format!("{service} on {node} fails every call: {failed} of the last {}", calls.max(failed));
             let advice = format!(
-                "`qmesh trace --service {service}` lists the calls, and `qmesh trace ID` shows an error"
+                "`qmesh trace --service {service}` lists the calls, and `qmesh trace ID` shows an error; give expected errors a `Code`, such as `NotFound`"
             );
             Some(Finding::warning(ALL_CALLS_FAIL, format!("{service} on {node}"), what, advice).error())
         };
@@ -124,7 +133,7 @@ impl State {
 
     /// Reports the hottest key of each service.
     fn hot_keys(&self, node: &str, services: ServiceFacts<'_>) -> Vec<Finding> {
-        let ServiceFacts { is_internal, shows_keys } = services;
+        let ServiceFacts { is_internal, shows_keys, .. } = services;
         let recent = self.first_recent_slot()..=self.slot;
         let hot: Vec<&KeyRecord> = recent.flat_map(|slot| self.keys.hot_in(slot)).collect();
         let mut hottest: VecMap<&str, &KeyRecord> = VecMap::new();
@@ -149,7 +158,8 @@ impl State {
 }
 
 /// Checks a named queue. A service's own queue has the finding `queue` long before.
-fn growing_backlog(Queue { name, peaks, .. }: &Queue, slot: u32) -> Option<Finding> {
+fn growing_backlog(queue: &Queue, slot: u32, services: ServiceFacts<'_>) -> Option<Finding> {
+    let Queue { service, name, peaks } = queue;
     let now = peaks.back().filter(|peak| peak.slot == slot && !name.is_empty())?;
     let since = |slots: u32| peaks.iter().filter(move |peak| peak.slot + slots >= slot);
     let depths = || since(GROWTH_SLOTS).map(|peak: &Peak| peak.depth);
@@ -159,11 +169,13 @@ fn growing_backlog(Queue { name, peaks, .. }: &Queue, slot: u32) -> Option<Findi
         && now.depth >= since(BACKLOG_SLOTS).next()?.depth
         && u64::from(now.oldest_ms) >= super::start_ms(BACKLOG_SLOTS);
     let oldest = duration(now.oldest_ms.into());
+    let name =
+        if (services.shows_queues)(service) { name.to_string() } else { format!("a queue of {service}") };
     let what =
         format!("the backlog of {name} has grown to {}, and the oldest has waited for {oldest}", now.depth);
     let advice =
         "check that its receivers run and acknowledge, or start more; `qmesh history` shows when it began";
-    is_growing.then(|| Finding::warning(GROWING_BACKLOG, &**name, what, advice))
+    is_growing.then(|| Finding::warning(GROWING_BACKLOG, name, what, advice))
 }
 
 const fn duration(ms: u64) -> HumanDuration {

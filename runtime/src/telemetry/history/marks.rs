@@ -36,13 +36,15 @@ pub(super) struct Marks {
 
 pub(super) struct Seen {
     pub(super) at_ms: u64,
-    pub(super) kind: MarkKind,
+    kind: MarkKind,
     pub(super) node: Box<str>,
     /// Tells apart the marks of one kind, and is the same on all nodes that see this one.
     id: u64,
     /// The hashed names of the affected services. `None` for all services.
     services: Option<Box<[u64]>>,
     text: Box<str>,
+    /// Whether this is a death that counts towards a crash loop.
+    is_crash: bool,
 }
 
 impl Marks {
@@ -137,6 +139,7 @@ impl Marks {
                 id,
                 services: service.map(|service| [hash(service)].into()),
                 text: events::why(text).into(),
+                is_crash: false,
             });
         }
     }
@@ -155,8 +158,14 @@ impl Marks {
         self.marks.retain(|mark| mark.at_ms >= oldest_ms);
     }
 
-    pub(super) fn deaths(&self) -> impl Iterator<Item = &Seen> {
-        self.marks.iter().filter(|mark| mark.kind == MarkKind::Died)
+    pub(super) fn crashes(&self) -> impl Iterator<Item = &Seen> {
+        self.marks.iter().filter(|mark| mark.is_crash)
+    }
+
+    pub(super) fn forget_crashes(&mut self, node: &str) {
+        for mark in self.marks.iter_mut().filter(|mark| *mark.node == *node) {
+            mark.is_crash = false;
+        }
     }
 
     pub(super) fn read(&self, reading: Reading<'_>) -> Vec<NodeMark> {
@@ -187,6 +196,8 @@ impl Seen {
             id: id_of(record),
             services: Some(services.collect()),
             text: events::why(format_args!("{} {what}", record.name)).into(),
+            // A node without services may be a script, which ends without a shutdown each time.
+            is_crash: kind == MarkKind::Died && !record.services.is_empty(),
         }
     }
 

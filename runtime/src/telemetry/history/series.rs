@@ -18,8 +18,10 @@ use crate::{
 
 /// Maximum series of a node, each of at most 12 KiB. Further methods share the series `_OTHER`.
 const SERIES_MAX: usize = 384;
-/// The calls of a slot that are all measured. A million calls give about 700 samples.
-const FULLY_SAMPLED: u64 = 64;
+/// The calls of a slot that are all measured. A million calls give about 400 samples.
+const FULLY_SAMPLED: u64 = 32;
+/// The same for one-way sends. A sample costs as much as a whole send.
+const FULLY_SAMPLED_SENDS: u64 = 4;
 
 /// All series of a node.
 #[derive(Default)]
@@ -162,6 +164,12 @@ impl Series {
     #[cold]
     pub(crate) fn sample(self: &Arc<Self>, since: Instant) -> Sample {
         Sample { series: Arc::clone(self), weight: self.sampler.draw(FULLY_SAMPLED), since }
+    }
+
+    /// Like [`sample`](Self::sample), for a one-way send.
+    #[cold]
+    pub(crate) fn sample_send(self: &Arc<Self>, since: Instant) -> Sample {
+        Sample { series: Arc::clone(self), weight: self.sampler.draw(FULLY_SAMPLED_SENDS), since }
     }
 
     /// Counts calls without sampling them.

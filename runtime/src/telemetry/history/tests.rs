@@ -15,7 +15,10 @@ fn read(history: &History, service: &str) -> NodeHistory {
         HistoryRequest { service: Some(service.to_owned()), step: SLOT, ..HistoryRequest::default() };
     let query = HistoryQuery::new(&request, 1_000 * SLOT_MS + history.now_ms());
     history.update(Vec::new(), &EventLog::default(), 0);
-    history.read(&query, ServiceFacts { is_internal: &|_| false, shows_keys: &|_| true })
+    history.read(
+        &query,
+        ServiceFacts { is_internal: &|_| false, shows_keys: &|_| true, shows_queues: &|_| true },
+    )
 }
 
 #[tokio::test(start_paused = true)]
@@ -32,7 +35,7 @@ async fn a_million_calls_are_counted_exactly_and_few_are_sampled() {
         }
     }
     let counts = read(&history, "s").calls[0].steps[0];
-    assert!((500..1000).contains(&samples), "{samples}");
+    assert!((250..500).contains(&samples), "{samples}");
     assert_eq!(counts.calls, 1_000_000);
     assert_eq!(
         [counts.p50_us, counts.p99_us],
