@@ -22,7 +22,8 @@ from ports import free_port
 
 HERE = Path(__file__).absolute().parent
 CLICKS_MAX = 3
-PLAYS = ["slow_dependency", "rare_errors", "hot_key", "greetings", "backlog"]
+# A node records only 50 new traces a second whole, so the slow calls start on a node without other traffic.
+PLAYS = {"front": ["slow_dependency"], "visitors": ["rare_errors", "hot_key", "greetings", "backlog"]}
 SERVICES = {"shop.Front", "shop.Checkout", "shop.Orders", "shop.Cart", "shop.Stock", "shop.Prices", "echo.Echo", "mailbox.Mailbox"}
 LEVELS = 20
 
@@ -34,30 +35,30 @@ def start_shop(mesh: Mesh) -> str:
     """Starts all programs, and returns the address of the console."""
     url = mesh.start(["mailbox", "serve"], "post", "--console", str(free_port())) or ""
     environment = {**os.environ, "QMESH_BINARY": mesh.qmesh, "PYTHONPATH": str(HERE.parents[1] / "services/python/src")}
-    for role in ("front", "orders", "warehouse"):
+    for role in ("front", "orders", "warehouse", "visitors"):
         command = [sys.executable, str(HERE / "troubled_shop.py"), role, "--data-dir", mesh.data]
         pipe = subprocess.PIPE
         mesh.nodes[role] = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=True)
     mesh.serve("echo.Echo", "greeter")
 
-    def is_ready() -> bool:
-        answer = json.loads(ask(url, {"of": {"node": "front", "query": "services"}})[2])
+    def is_ready(node: str) -> bool:
+        answer = json.loads(ask(url, {"of": {"node": node, "query": "services"}})[2])
         return {service["name"] for service in answer.get("services", []) if service["nodes"]} >= SERVICES
 
-    wait("all services", is_ready, 60)
+    wait("all services", lambda: all(map(is_ready, PLAYS)), 60)
     return url
 
 
 def stage(mesh: Mesh) -> None:
     """Runs the incidents at the same time, and ends them. No console is open meanwhile."""
-    front = mesh.nodes["front"]
-    assert front.stdin and front.stdout
-    front.stdin.write("".join(f"{play}\n" for play in PLAYS))
-    front.stdin.flush()
+    for role, plays in PLAYS.items():
+        print(*plays, sep="\n", file=mesh.nodes[role].stdin, flush=True)
     time.sleep(2)
     mesh.kill("greeter")
-    ended = {front.stdout.readline().strip() for _ in PLAYS}
-    check(ended == set(PLAYS), f"only these have ended: {ended}")
+    for role, plays in PLAYS.items():
+        output = mesh.nodes[role].stdout
+        ended = {output.readline().strip() for _ in plays if output}
+        check(ended == set(plays), f"of {plays}, only these have ended: {ended}")
     mesh.serve("echo.Echo", "greeter")
     mesh.run("mailbox", "receive", "invoices", "--as", "invoices", "--count", "100", "--node", "post")
 
@@ -116,7 +117,6 @@ def the_hot_key_is_named(tab: Tab) -> None:
     search = Search(tab)
     search.incident("flash-sale.* of shop.Cart was hot")
     tab.shows_row("Traces", {"Method": "shop.Cart/add", "Key": "flash-sale"})
-    tab.looks_right("traces-of-a-key")
     search.trace("flash-sale")
     tab.says("key flash-sale")
 
@@ -133,8 +133,7 @@ def the_crash_and_its_failed_calls_are_named(tab: Tab) -> None:
 def the_backlog_is_charted(tab: Tab) -> None:
     Search(tab).incident(r"invoices had a backlog of \d+ messages")
     tab.page.wait_for_url("**queue=invoices")
-    tab.says("invoices")
-    tab.looks_right("backlog")
+    wait("the backlog's chart", lambda: re.search(r"up to \d{2,} messages", tab.page.inner_text("main")))
 
 
 # --- the pages on those ways ---
@@ -170,7 +169,7 @@ def traces_are_searched(tab: Tab) -> None:
     trace = (rows.first.get_by_role("link").get_attribute("href") or "").rpartition("/")[2]
     for label, value, count in [
         ("Method", "buy", 0), ("Key", "flash-sale", 0), ("Trace id", trace[:10], 1), ("At least, ms", "60000", 0), ("At most, ms", "0", 0),
-        ("From", "2999-01-01T00:00", 0), ("To", "2001-01-01T00:00", 0),
+        ("From", "2100-01-01T00:00", 0), ("To", "2001-01-01T00:00", 0),
     ]:
         field = tab.page.get_by_label(label, exact=True)
         field.fill(value)

@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """The programs of a shop in which incidents.py stages its incidents.
 
-    troubled_shop.py front|orders|warehouse FLAGS
+    troubled_shop.py front|orders|warehouse|visitors FLAGS
 
-FLAGS are those of a node. `front` also plays the customers: for each line of its input, it runs the
-function of that name, and then prints the name.
+FLAGS are those of a node. `front` and `visitors` make the calls: for each line of their input, they run the
+function of that name, and then print the name.
 """
 
 import asyncio
@@ -71,13 +71,16 @@ class Front:
         await qmesh.client("echo.Echo", timeout=1).say(text="welcome")
 
     async def descend(self, levels: int, text: str) -> None:
-        """Nests calls, and ends with `text` in a log event, in an exception with its stack, and in an error."""
+        """Nests calls, and ends with `text` in a log event with a stack, and in an error."""
         if levels > 1:
             try:
                 return await qmesh.client(Front).descend(levels - 1, text)
             except qmesh.ServiceError as error:
                 raise qmesh.Error(error.code, error.message) from error
-        log.error(text, exc_info=ValueError(text), stack_info=True)
+        try:
+            int(text)
+        except ValueError:
+            log.exception(text)
         raise qmesh.Error(qmesh.Code.INTERNAL, text)
 
 
@@ -119,10 +122,21 @@ async def play(name: str) -> None:
     print(name, flush=True)
 
 
-async def front(flags: list[str]) -> None:
-    async with qmesh.serve(Front(), Checkout(), flags=flags), asyncio.TaskGroup() as group:
+async def play_input() -> None:
+    async with asyncio.TaskGroup() as group:
         while name := (await asyncio.to_thread(sys.stdin.readline)).strip():
             group.create_task(play(name))
+
+
+async def front(flags: list[str]) -> None:
+    async with qmesh.serve(Front(), Checkout(), flags=flags):
+        await play_input()
+
+
+async def visitors(flags: list[str]) -> None:
+    qmesh.configure(flags=flags)
+    await qmesh.client(Prices, timeout=60).quote(0)
+    await play_input()
 
 
 if __name__ == "__main__":
@@ -130,6 +144,8 @@ if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO)
     if role == "front":
         asyncio.run(front(flags))
+    elif role == "visitors":
+        asyncio.run(visitors(flags))
     elif role == "orders":
         qmesh.run(Orders(), Cart, flags=flags)
     else:

@@ -17,6 +17,8 @@ use crate::{
 /// The prefixes of the attributes that describe the mesh, and not the program. They are not a row's fields.
 const MESH_ATTRIBUTES: [&str; 7] =
     ["qmesh.", "rpc.", "messaging.", "network.", "server.", "client.", names::ERROR_TYPE];
+/// The summary quotes this many characters of a cause. Its row has the rest.
+const SUMMARY_CAUSE_CHARS: usize = 160;
 /// A wait in the queue is notable from this duration in microseconds, if it is also a quarter of the call.
 const NOTABLE_WAIT_US: u64 = 10_000;
 
@@ -116,6 +118,10 @@ impl Outline {
             }
         }
         let why = origin.cause.lines().next().map_or_else(|| origin.failure.replace('_', " "), str::to_owned);
+        let why = match why.char_indices().nth(SUMMARY_CAUSE_CHARS) {
+            Some((end, _)) => format!("{}…", &why[..end]),
+            None => why,
+        };
         Some(format!("{} failed: {why}", origin.title(spans)))
     }
 

@@ -99,6 +99,16 @@ export function printable(text) {
 }
 
 /**
+ * The start of a user's text: at most `most` characters of its first line.
+ * @param {string} text
+ * @param {number} most
+ */
+export function brief(text, most) {
+  const letters = [...printable(text.split("\n")[0])];
+  return letters.length > most ? `${letters.slice(0, most).join("")}…` : letters.join("");
+}
+
+/**
  * A name from the control API in plain words: `session_down`, `NotExecuted`.
  * @param {string} name
  */

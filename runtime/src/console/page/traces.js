@@ -4,7 +4,7 @@ import { filter, narrow } from "./address.js";
 import { get, traces } from "./ask.js";
 import { h, text } from "./dom.js";
 import { Choice, moment, names, number, word } from "./filters.js";
-import { clock, few, printable, things, words } from "./format.js";
+import { brief, clock, few, things, words } from "./format.js";
 import { Table } from "./table.js";
 
 /** @import { TraceFilter, TraceRow } from "./answers.d.ts" */
@@ -84,23 +84,14 @@ export function traceTable() {
     { label: "Took", value: (trace) => trace.duration_us, cell: (trace) => trace.duration_text, number: true },
     { label: "When", value: (trace) => trace.unix_us, cell: (trace) => [clock(trace.unix_us / 1000), "muted"], number: true },
     { label: "Nodes", value: (trace) => trace.nodes.length, cell: (trace) => [few(trace.nodes, 3), "muted unbroken"] },
-    { label: "Key", cell: (trace) => [brief(trace.key ?? ""), "own-text"] },
-    { label: "Cause", cell: (trace) => [brief(causeOf(trace)), "own-text wide"] },
+    { label: "Key", cell: (trace) => [brief(trace.key ?? "", BRIEF_MAX), "own-text"] },
+    { label: "Cause", cell: (trace) => [brief(causeOf(trace), BRIEF_MAX), "own-text wide"] },
   ], { key: (/** @type {TraceRow} */ trace) => trace.trace, sort: [[1, true], [3, true]], open: (trace) => `#/trace/${trace.trace}` });
 }
 
 /** @param {TraceRow} trace */
 function causeOf({ code, detail }) {
   return code && !detail.startsWith(code) ? [code, detail].filter(Boolean).join(": ") : detail;
-}
-
-/**
- * The start of a text's first line.
- * @param {string} whole
- */
-function brief(whole) {
-  const letters = [...printable(whole.split("\n")[0])];
-  return letters.length > BRIEF_MAX ? `${letters.slice(0, BRIEF_MAX).join("")}…` : letters.join("");
 }
 
 /**

@@ -1,13 +1,15 @@
 // Draws a trace as one bar for each call on a timeline. The node lays the trace out, and folds it.
 
 import { attr, fill, h, s, text } from "./dom.js";
-import { printable, words } from "./format.js";
+import { brief, printable, words } from "./format.js";
 
 /** @import { OutlineRow, SpanInfo, Waterfall as Trace, WaterfallRow } from "./answers.d.ts" */
 /** @import { Value } from "./dom.js" */
 /** @typedef {{ from_us: number, duration_us: number, duration_text: string, failure: string, node: string }} Timing */
 
 const COLOURS = 6;
+/** A longer log message is repeated in full below its row, where it has the whole width. */
+const MESSAGE_MAX = 80;
 /** @type {Record<string, string>} */
 const LEVEL_TONES = { ERROR: "bad", WARN: "warn" };
 
@@ -75,12 +77,14 @@ export class Waterfall {
   #item(row, spans) {
     const span = spans[row.span];
     const details = () => (row.parts.length > 0 ? this.#parts(row, spans) : [facts(span)]);
+    const message = brief(span.name, MESSAGE_MAX);
+    const isCut = row.level !== null && message !== printable(span.name);
     const content = row.level === null
       ? [named(h("span", { class: row.is_call ? "call" : null }, printable(span.name)), " ", h("span", { class: "faint" }, row.node),
         ...row.notes.map((note) => h("span", { class: "chip" }, printable(note)))), this.#bar({ ...row, from_us: span.from_us })]
-      : [named(h("span", { class: `chip ${LEVEL_TONES[row.level] ?? ""}` }, row.level), " ", printable(span.name)), this.#mark(span)];
+      : [named(h("span", { class: `chip ${LEVEL_TONES[row.level] ?? ""}` }, row.level), " ", message), this.#mark(span)];
     const [button, opened] = this.#opener(`row-${span.span}`, content, details);
-    const item = h("div", { class: `fall-item ${row.level === null ? "" : "is-event"}` }, button, texts(row), opened);
+    const item = h("div", { class: "fall-item" }, button, texts(row, isCut ? span.name : ""), opened);
     item.style.setProperty("--depth", String(row.depth));
     return item;
   }
@@ -171,15 +175,17 @@ function named(...name) {
 }
 
 /**
- * The cause of a failure, and the program's fields. Those with several lines, such as stacks, come last.
+ * A long message, the cause of a failure, and the program's fields. Those with several lines, such as stacks, come last.
  * @param {OutlineRow} row
+ * @param {string} message
  */
-function texts({ cause, fields }) {
-  if (!cause && fields.length === 0) return null;
+function texts({ cause, fields }, message) {
+  if (!message && !cause && fields.length === 0) return null;
   const field = (/** @type {[string, string]} */ [name, value]) => h("span", {}, h("span", { class: "faint" }, printable(name), " "), printable(value));
   const short = fields.filter(([, value]) => !value.includes("\n"));
   const blocks = fields.filter(([, value]) => value.includes("\n"));
   return h("div", { class: "fall-texts" }, h("span", { class: "fall-indent" }), h("div", {},
+    message ? h("p", {}, printable(message)) : null,
     cause ? h("p", { class: "bad" }, printable(cause)) : null,
     short.length > 0 ? h("p", { class: "fields" }, short.map(field)) : null,
     blocks.map(([name, value]) => h("pre", {}, h("span", { class: "faint" }, printable(name), "\n"), printable(value)))));

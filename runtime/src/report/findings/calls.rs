@@ -24,8 +24,7 @@ pub(super) fn failing(mesh_reports: &MeshReports) -> Vec<Finding> {
         let at = last.node.as_ref().map(|node| format!(" at {node}")).unwrap_or_default();
         let (ago, reason) = (duration_ms(last.last_ms), &last.reason);
         let what = format!("{failed} of {service} from {callers} failed, the last {ago} ago{at}: {reason}");
-        let advice = "`qmesh trace` lists failed calls, and with `--outcome service_error` a service's own errors; \
-                      `qmesh why ID` explains one";
+        let advice = "`qmesh trace` lists failed calls with their causes; `qmesh why ID` explains one";
         Some(warning("failing_calls", service, what, advice).error())
     };
     services.into_iter().filter_map(finding).collect()

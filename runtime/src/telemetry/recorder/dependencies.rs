@@ -8,7 +8,9 @@ use crate::telemetry::{
 
 /// Maximum pairs in one response. Those of older traces are left out.
 const DEPENDENCIES_MAX: usize = 512;
-/// Maximum spans searched for a call's handler, so that a huge trace does not hold the store's lock for long.
+/// Maximum spans read for one response, since calls that record a span wait meanwhile.
+const SPANS_READ_MAX: usize = 4096;
+/// Maximum ancestors searched for a call's handler.
 const ANCESTORS_MAX: usize = 16;
 
 impl Recorder {
@@ -16,7 +18,16 @@ impl Recorder {
     /// consumer of messages, `client/NAME`, or `node/NAME` for a call from outside a handler.
     pub(crate) fn dependencies(&self) -> Vec<(String, String)> {
         let (store, mut found) = (self.store.lock(), Vec::<(String, String)>::new());
+        let (mut shapes, mut spans_read) = (Vec::new(), 0);
         for (_, trace) in store.traces() {
+            // Most traces repeat a newer one, and would use up the limit.
+            let shape = shape(&trace.spans);
+            let Err(at) = shapes.binary_search(&shape) else { continue };
+            shapes.insert(at, shape);
+            spans_read += trace.spans.len();
+            if spans_read > SPANS_READ_MAX {
+                break;
+            }
             for call in trace.spans.iter().filter(|span| is_call(span)) {
                 let Some(from) = self.caller(call, &trace.spans) else { continue };
                 let pair = (&*from, call.method().service);
@@ -49,6 +60,12 @@ impl Recorder {
         }
         None
     }
+}
+
+/// Tells most kinds of traces apart, without reading more than the name of the last span.
+fn shape(spans: &[RetainedSpan]) -> (&str, usize) {
+    let name_bytes = spans.iter().filter(|span| !span.is_event).map(|span| span.name.len()).sum();
+    (spans.last().map_or("", |span| &*span.name), name_bytes)
 }
 
 fn is_call(span: &RetainedSpan) -> bool {

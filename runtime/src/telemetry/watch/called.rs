@@ -92,7 +92,10 @@ impl Watch {
             return None;
         }
         let (now, trace) = (Instant::now(), trace().id());
-        let payload = taps.iter().any(|tap| tap.shows_payloads(now)).then(payload);
+        let payload = taps.iter().any(|tap| tap.shows_payloads(now)).then(|| {
+            let is_admitted = taps.iter().any(|tap| tap.shows_payloads(now) && tap.admits_payload(now));
+            if is_admitted { payload() } else { Err("too many calls were made in that second".to_owned()) }
+        });
         let waits = waits.map(|handler| self.waits.begin(self.wait(handler, target, now, trace.clone())));
         let from = match (target.guest, handler) {
             (Some(guest), _) => guest.to_string(),

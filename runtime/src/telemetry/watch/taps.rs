@@ -50,8 +50,31 @@ struct TapBuffer {
     calls: VecDeque<Tapped>,
     /// The sequence number of the last call, whether or not it was captured.
     last: u64,
+    captured: PerSecond,
+    /// The calls whose arguments a tap of failed calls has serialized before it knew their result.
+    serialized: PerSecond,
+}
+
+/// Counts calls up to [`TAPPED_PER_SECOND`].
+#[derive(Debug)]
+struct PerSecond {
     window_start: Instant,
     calls_in_window: u32,
+}
+
+impl PerSecond {
+    const fn new(now: Instant) -> Self {
+        Self { window_start: now, calls_in_window: 0 }
+    }
+
+    fn try_count(&mut self, now: Instant) -> bool {
+        if now.saturating_duration_since(self.window_start) >= Duration::from_secs(1) {
+            *self = Self::new(now);
+        }
+        let has_room = self.calls_in_window < TAPPED_PER_SECOND;
+        self.calls_in_window += u32::from(has_room);
+        has_room
+    }
 }
 
 impl Taps {
@@ -117,8 +140,8 @@ impl ServiceTap {
             payloads_until: now,
             calls,
             last: 0,
-            window_start: now,
-            calls_in_window: 0,
+            captured: PerSecond::new(now),
+            serialized: PerSecond::new(now),
         };
         let (service, only_failed) = (query.service.clone(), query.only_failed);
         Self { service, only_failed, buffer: Mutex::new(buffer), new_call: Notify::new() }
@@ -132,6 +155,11 @@ impl ServiceTap {
         self.buffer.lock().payloads_until > now
     }
 
+    /// Whether the arguments of one more call may be serialized. Other taps have limited their calls already.
+    pub(super) fn admits_payload(&self, now: Instant) -> bool {
+        !self.only_failed || self.buffer.lock().serialized.try_count(now)
+    }
+
     fn applies_to(&self, service: &str) -> bool {
         self.service.is_empty() || self.service == service
     }
@@ -139,13 +167,8 @@ impl ServiceTap {
     /// Whether the limit per second allows one more call. If not, the call is missed.
     fn try_admit(&self, now: Instant) -> bool {
         let mut buffer = self.buffer.lock();
-        if now.saturating_duration_since(buffer.window_start) >= Duration::from_secs(1) {
-            (buffer.window_start, buffer.calls_in_window) = (now, 0);
-        }
-        let is_admitted = buffer.calls_in_window < TAPPED_PER_SECOND;
-        if is_admitted {
-            buffer.calls_in_window += 1;
-        } else {
+        let is_admitted = buffer.captured.try_count(now);
+        if !is_admitted {
             buffer.last += 1;
         }
         is_admitted

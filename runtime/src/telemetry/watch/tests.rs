@@ -149,7 +149,7 @@ async fn a_tap_reports_missed_calls() {
 #[tokio::test(start_paused = true)]
 async fn a_tap_of_failed_calls_finds_one_among_thousands() {
     let (watch, tasks) = watch();
-    let query = TapQuery { max: 500, only_failed: true, ..TapQuery::default() };
+    let query = TapQuery { max: 500, only_failed: true, payload: true, ..TapQuery::default() };
     watch.tap(&query, &tasks).await.unwrap();
     for at in 0..2000 {
         let target = CalledMethod { service: "s", method: "m", guest: None };
@@ -158,6 +158,7 @@ async fn a_tap_of_failed_calls_finds_one_among_thousands() {
     }
     let tap = watch.tap(&query, &tasks).await.unwrap();
     assert_eq!((tap.calls.len(), &*tap.calls[0].status, tap.next), (1, "service_error", 1));
+    assert!(tap.calls[0].payload_missing.is_some(), "the arguments of every call were serialized");
 }
 
 #[tokio::test(start_paused = true)]

@@ -142,8 +142,9 @@ async fn a_trace_shows_the_commit() {
     let till = node(&host, "till").serve(tills()).start().await.unwrap();
     add(&host, "ada", &[]).await;
     let calls = host.json(&["trace", "--outcome", "ok", "--service", "tests.Till"]).await;
-    for command in ["trace", "why"] {
-        let shown = host.run(&[command, calls[0]["trace"].as_str().unwrap()]).await;
+    let id = calls[0]["trace"].as_str().unwrap();
+    for command in [&["trace", id, "--spans"][..], &["why", id]] {
+        let shown = host.run(command).await;
         assert!(shown.stdout.contains("commit"), "{shown:?}");
     }
     till.shutdown().await;
