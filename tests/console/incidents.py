@@ -206,6 +206,8 @@ def a_deep_trace_with_odd_text_is_readable(tab: Tab) -> None:
     tab.open("traces?method=descend")
     tab.says(MARKUP + "\\u{1b}[2J")
     tab.looks_right("odd-traces")
+    tab.open("logs?level=error&text=pear")
+    tab.says(MARKUP + "\\u{1b}[2J")
 
 
 def main() -> None:

@@ -2,7 +2,7 @@
 
 import { findings, messageOf } from "./ask.js";
 import { attr, h, text } from "./dom.js";
-import { severityTone, things } from "./format.js";
+import { printable, severityTone, things } from "./format.js";
 
 /** @import { Finding } from "./answers.d.ts" */
 
@@ -50,7 +50,7 @@ export class Findings {
       const [severity, what, advice] = rows[at].children;
       attr(severity, "class", severityTone(finding));
       text(severity, finding.severity);
-      text(what, finding.what);
+      text(what, printable(finding.what));
       text(advice, finding.advice);
     });
   }

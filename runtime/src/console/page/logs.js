@@ -3,7 +3,7 @@
 import { get } from "./ask.js";
 import { fill, h, text } from "./dom.js";
 import { Choice, names, search, word } from "./filters.js";
-import { clock, things } from "./format.js";
+import { clock, printable, things } from "./format.js";
 import { Rows } from "./steady.js";
 
 /** @import { LogPage, LogRecord } from "./answers.d.ts" */
@@ -105,11 +105,12 @@ function keyOf(record) {
 function line(record) {
   const { [STACK_TRACE]: stack, ...fields } = record.fields;
   const source = record.service ? [record.service, record.method].filter(Boolean).join("/") : record.target;
-  const values = Object.entries(fields).map(([name, value]) => h("span", {}, " ", h("span", { class: "muted" }, `${name}=`), String(value)));
+  const values = Object.entries(fields).map(([name, value]) => h("span", {}, " ", h("span", { class: "muted" }, printable(`${name}=`)), printable(String(value))));
   return h("li", {}, h("span", { class: "muted" }, clock(record.unix_us / 1000)),
     h("a", { href: `#/node/${encodeURIComponent(record.node)}` }, record.node),
     h("span", {}, h("span", { class: `chip ${TONES[record.level] ?? ""}` }, record.level)),
     h("span", { class: "source muted", title: record.target }, source),
-    h("span", { class: "what" }, record.message, values, stack ? h("details", {}, h("summary", {}, "Stack trace"), h("pre", {}, String(stack))) : null),
+    h("span", { class: "what" }, printable(record.message), values,
+      stack ? h("details", {}, h("summary", {}, "Stack trace"), h("pre", {}, printable(String(stack)))) : null),
     record.trace ? h("a", { href: `#/trace/${encodeURIComponent(record.trace)}`, title: record.trace }, `trace ${record.trace.slice(0, 8)}`) : null);
 }

@@ -141,12 +141,12 @@ function clamp(value, { least, most }) {
 }
 
 /**
- * The class of an arrow. Without rates of its own, it takes those of its target.
+ * The class of an arrow. The calls of a worker process have no rates of their own, so they take those of their target.
  * @param {Dependency} arrow
  * @param {Traffic} traffic
  */
-function kindOf({ to, loads }, traffic) {
-  const known = loads.length > 0 ? loads : [traffic.service(to)?.called];
+function kindOf({ from, to, loads }, traffic) {
+  const known = loads.length > 0 || /^(node|client)\//.test(from) ? loads : [traffic.service(to)?.called];
   if (known.some(isFailing)) return "failing";
   return known.some((load) => load && load.rate > 0) ? "" : "still";
 }
