@@ -93,9 +93,10 @@ impl State {
             }
         }
         let finding = |(node, (deaths, ago_ms)): (&str, (u64, u64))| {
-            let (window, ago) = (duration(CRASH_WINDOW_MS), duration(ago_ms));
-            let what =
-                format!("{node} is in a crash loop: it died {deaths} times within {window}, last {ago} ago");
+            let (minutes, ago) = (CRASH_WINDOW_MS / 60_000, duration(ago_ms));
+            let what = format!(
+                "{node} is in a crash loop: it died {deaths} times in {minutes} minutes, last {ago} ago"
+            );
             let advice =
                 "its process ends without a shutdown: check its output, its exit status and its memory limit";
             let is_looping = deaths >= CRASHES_MIN && ago_ms < CRASH_REPORTED_MS;
