@@ -116,6 +116,8 @@ class Mesh:
 
     def end(self) -> None:
         for node in self.nodes.values():
+            if node.stdin:
+                node.stdin.close()
             node.terminate()
         for node in self.nodes.values():
             node.wait(30)
