@@ -12,8 +12,8 @@ const READERS_OF_OLDER_NODES: [&str; 1] = ["runtime/src/control/diagnosis/older_
 /// Words that only a built-in service needs. An actor has a mailbox too, so the singular is not among them.
 const WORDS: [&str; 7] =
     ["mailboxes", "qmesh mailbox", "dead letter", "topic", "replicas", "qmesh map", "tunnel"];
-/// The name of a reader, and a released field.
-const ALLOWED: [&str; 2] = ["older_mailboxes", "mailboxes_unchecked"];
+/// The name of a reader, a released field, and a crate whose log lines are not the program's.
+const ALLOWED: [&str; 3] = ["older_mailboxes", "mailboxes_unchecked", "\"_replicas\""];
 
 /// The names of the contracts in `services`, so that a new capability is covered without a change here.
 fn service_names() -> BTreeSet<String> {

@@ -164,6 +164,7 @@ const RUNTIME: Crate = Crate {
         "description",
         "events",
         "supervisor",
+        "telemetry/names",
         "report",
         "inspect",
         "policy",
@@ -203,6 +204,9 @@ const RUNTIME: Crate = Crate {
         ("telemetry/watch", "the watch feeds flows and taps, which drop the entries that it stops tracking"),
         ("telemetry/history", SUBMODULES),
         ("report/history", SUBMODULES),
+        ("call/inherited", "a handler's state says whether it has notes, and takes them after a poll"),
+        ("report/findings", "a node's report carries the findings that it has made itself"),
+        ("report/waterfall", "a waterfall has an outline, which is made from its rows"),
         ("service/endpoint", "an endpoint serves a channel, whose calls go to that endpoint"),
         ("console/guard", "the guard checks requests against the console's token"),
         (

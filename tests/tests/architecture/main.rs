@@ -401,7 +401,9 @@ fn only_the_run_module_touches_process_state() {
         "sd_notify::",
         "tokio::signal",
         "toml::",
-        "tracing_subscriber::",
+        "SubscriberInitExt",
+        "set_global_default",
+        "tracing_subscriber::fmt",
     ];
     for source @ Source { path: file, .. } in sources(&packages(), &LIBRARIES) {
         let inside = file == "runtime/src/run.rs" || file.starts_with("runtime/src/run/");

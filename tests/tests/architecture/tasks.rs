@@ -17,6 +17,8 @@ const UNNAMED: &[(&str, usize, &str)] = &[
     ("runtime/src/client/routing/remote.rs", 1, ONE_CALL),
     ("runtime/src/control/changes.rs", 1, GROUPED),
     ("runtime/src/control/dead_nodes.rs", 1, GROUPED),
+    ("runtime/src/control/history.rs", 1, GROUPED),
+    ("runtime/src/control/kept_traces.rs", 1, GROUPED),
     ("runtime/src/durable/entity.rs", 1, TIMER),
     ("runtime/src/durable/jobs.rs", 1, TIMER),
     ("runtime/src/durable/outbox.rs", 1, GROUPED),

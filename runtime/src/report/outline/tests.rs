@@ -1,3 +1,5 @@
+//! Tests of the folding of a trace into calls.
+
 use serde_json::json;
 
 use super::*;

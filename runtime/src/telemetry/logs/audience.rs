@@ -5,8 +5,31 @@ use crate::{
     telemetry::{open_telemetry::KeyValue, recorder::MayRead},
 };
 
-/// The targets of built-in services, whose records name mailboxes, topics, maps or runs.
-const INTERNAL_TARGETS: [&str; 4] = ["qmesh::mailbox", "qmesh::replicas", "qmesh::topics", "qmesh::workflow"];
+/// The parts of qmesh that log about the mesh itself, as in the target `qmesh::transport`. The records of any other
+/// part may name the data of a built-in service, which checks the rights to it.
+const PARTS_OF_THE_MESH: [&str; 21] = [
+    "callers",
+    "cli",
+    "client",
+    "discovery",
+    "durable",
+    "gateway",
+    "host",
+    "http",
+    "import",
+    "ingress",
+    "limit",
+    "nats",
+    "node",
+    "qight",
+    "qtalk",
+    "run",
+    "runtime",
+    "service",
+    "store",
+    "telemetry",
+    "transport",
+];
 
 /// The rights that the reader of a record needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,9 +49,10 @@ impl Audience {
         // A listener logs the cause that it withholds from an external client. It may come from another node.
         let has_cause =
             target == "qmesh::ingress" && fields.iter().any(|field| field.key.as_str() == "cause");
+        let part = target.strip_prefix("qmesh::").and_then(|rest| rest.split("::").next());
         if target == events::TARGET {
             Self::Everyone
-        } else if has_cause || INTERNAL_TARGETS.contains(&target) {
+        } else if has_cause || part.is_some_and(|part| !PARTS_OF_THE_MESH.contains(&part)) {
             Self::Explicit
         } else if knows_service {
             Self::Service

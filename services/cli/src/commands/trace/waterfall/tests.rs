@@ -1,3 +1,5 @@
+//! Tests of the waterfall in a terminal.
+
 use serde_json::{Value, json};
 
 use super::*;
