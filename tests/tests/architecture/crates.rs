@@ -203,7 +203,6 @@ const RUNTIME: Crate = Crate {
         ("telemetry/export", "exporters are configured by variables, whose errors are export errors"),
         ("telemetry/watch", "the watch feeds flows and taps, which drop the entries that it stops tracking"),
         ("telemetry/history", SUBMODULES),
-        ("report/history", SUBMODULES),
         ("call/inherited", "a handler's state says whether it has notes, and takes them after a poll"),
         ("report/findings", "a node's report carries the findings that it has made itself"),
         ("report/waterfall", "a waterfall has an outline, which is made from its rows"),
