@@ -99,8 +99,9 @@ impl Context {
             }
             let now = service.now();
             let mut reminder = reminder(now);
+            let latest = not_before(now.saturating_add(millis(TRACED_DELAY_MAX))).due;
             // A job that sets its own reminder again would make a trace that never ends.
-            if effects.reminder.is_none() && reminder.due <= now.saturating_add(millis(TRACED_DELAY_MAX)) {
+            if effects.reminder.is_none() && reminder.due <= latest {
                 (reminder.traceparent, reminder.tracestate) = TraceParent::resumable().header_values();
             }
             effects.reminders.insert(name.to_owned(), Some(reminder));

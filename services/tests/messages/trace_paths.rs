@@ -1,13 +1,13 @@
 //! One trace crosses an outbox, a reminder, a mailbox and a topic without an exporter.
 
-use std::future::ready;
+use std::{future::ready, time::Duration};
 
 use qmesh::{diagnostics::TraceFilter, prelude::*, testing::MemoryStore, trace::within};
 use qmesh_services::{
     mailbox::{Mailboxes, Message},
     topics::Item,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::scene::{Scene, secs};
 
@@ -15,7 +15,7 @@ use crate::scene::{Scene, secs};
 trait Order {
     /// Has the order `next` set its reminder `ship`, and returns the trace id.
     async fn place(&mut self, cx: &Context) -> Option<String>;
-    async fn remind(&mut self, cx: &Context, job: String, seconds: u64);
+    async fn remind(&mut self, cx: &Context, job: String);
     async fn trace(&self, cx: &Context) -> Option<String>;
 }
 
@@ -24,12 +24,12 @@ struct State;
 
 impl Order for State {
     async fn place(&mut self, cx: &Context) -> Option<String> {
-        cx.client::<OrderClient>().by_key("next").remind("ship", 1_u64).after_commit(cx);
+        cx.client::<OrderClient>().by_key("next").remind("ship").after_commit(cx);
         cx.trace_id()
     }
 
-    async fn remind(&mut self, cx: &Context, job: String, seconds: u64) {
-        cx.remind(&job, secs(seconds));
+    async fn remind(&mut self, cx: &Context, job: String) {
+        cx.remind(&job, Duration::ZERO);
     }
 
     async fn trace(&self, cx: &Context) -> Option<String> {
@@ -40,7 +40,7 @@ impl Order for State {
 impl State {
     async fn ship(&mut self, cx: &Context) {
         Mailboxes::new(cx).send(Message::to("bob", "")).await.unwrap();
-        cx.remind("audit", secs(1));
+        cx.remind("audit", Duration::ZERO);
     }
 }
 
@@ -66,7 +66,18 @@ async fn one_trace_crosses_an_outbox_a_reminder_a_mailbox_and_a_topic() {
     let Item::Message(message) = news.next().await.unwrap() else { panic!("expected a message") };
     assert_eq!(within(message.trace_parent(), order.trace()).await.unwrap(), Some(trace.clone()));
 
-    sleep(secs(2)).await;
+    // Reminders follow the system's clock, which is not paused.
+    let audited = async {
+        loop {
+            if let Some(audit) =
+                shop.traces(&TraceFilter::default()).into_iter().find(|it| it.method == "audit")
+            {
+                return audit;
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let audit = timeout(secs(60), audited).await.unwrap();
     let spans = shop.trace(&trace);
     let span = |name: &str| spans.iter().find(|span| span.name == name).unwrap();
     let (reminder, send) = (span("test.Order/ship"), span("send bob"));
@@ -74,8 +85,6 @@ async fn one_trace_crosses_an_outbox_a_reminder_a_mailbox_and_a_topic() {
     assert_eq!(send.parent.as_ref(), Some(&reminder.span));
 
     // A reminder that a job has set starts its own trace.
-    let calls = shop.traces(&TraceFilter::default());
-    let audit = calls.iter().find(|call| call.method == "audit").unwrap();
     assert_ne!(audit.trace, trace);
     assert_eq!((&*audit.detail, audit.key.as_deref()), ("the books are closed", Some("next")));
 }
