@@ -209,6 +209,12 @@ impl NodeRef {
         self.0.limiters.get(limit)
     }
 
+    /// Whether every known instance of a service is [internal](crate::Server::internal). Those of cc31c7e8 never are.
+    #[must_use]
+    pub fn is_internal_everywhere(&self, service: &str) -> bool {
+        self.0.is_internal_everywhere(service)
+    }
+
     /// Returns the node's limits.
     #[must_use]
     pub fn limits(&self) -> &Limits {

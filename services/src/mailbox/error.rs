@@ -1,6 +1,6 @@
 //! The error type for mailbox operations.
 
-use qmesh::{CallError, Cause, Failure, Outcome, Reason};
+use qmesh::{CallError, Cause, Failure, NodeRef, Outcome, Reason};
 use serde::{Deserialize, Serialize};
 
 /// An error from a mailbox operation. [`outcome`](Self::outcome) reports whether the operation may have run.
@@ -70,9 +70,12 @@ impl MailboxError {
     }
 
     /// The same for the error of a send on behalf of an external client. The instance has withheld the limits of its
-    /// node, unless it has an earlier version.
-    pub(crate) const fn marked_cause_of_send(&self) -> Option<Cause> {
-        if matches!(self, Self::Full(_)) { None } else { self.marked_cause() }
+    /// node, unless its version is so old that it does not declare itself internal.
+    pub(crate) fn marked_cause_of_send(&self, node: &NodeRef) -> Option<Cause> {
+        match self {
+            Self::Full(_) => node.is_internal_everywhere(super::SERVICE).then_some(Cause::Public),
+            other => other.marked_cause(),
+        }
     }
 
     /// Whether the mailbox or its instance is moving or restarting, so that a prompt retry may succeed.

@@ -8,7 +8,7 @@ mod lease_text;
 
 use std::collections::BTreeMap;
 
-use qmesh::{Cause, Code, Context, Describe, ErrorCode, Outcome, Reason};
+use qmesh::{Cause, Code, Context, Describe, ErrorCode, Outcome, Reason, Role};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::handler::server;
@@ -148,10 +148,10 @@ pub(super) enum ErrorKind {
 
 impl MessagesError {
     /// The error of a send, which for an external client names only the limits of its own mailbox.
-    pub(super) fn of_send(error: MailboxError, is_external: bool) -> Self {
+    pub(super) fn of_send(error: MailboxError, cx: &Context) -> Self {
         match error {
-            MailboxError::Full(_) if is_external => {
-                Self { cause: error.marked_cause_of_send(), ..error.into() }
+            MailboxError::Full(_) if cx.original_caller().role() == Role::Client => {
+                Self { cause: error.marked_cause_of_send(&cx.node_ref()), ..error.into() }
             }
             other => other.into(),
         }

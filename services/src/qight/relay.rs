@@ -212,7 +212,9 @@ impl Relay {
             let disclosure = Disclosure::of(&self.node);
             match error {
                 MailboxError::Failed(failure) => disclosure.failure(failure).to_string(),
-                own => disclosure.marked_message(own.marked_cause_of_send(), None, &own.to_string()),
+                own => {
+                    disclosure.marked_message(own.marked_cause_of_send(&self.node), None, &own.to_string())
+                }
             }
         })
     }

@@ -26,9 +26,6 @@ const QUOTATIONS: [&str; 10] = [
 pub(super) const STORE_FAILED: &str = "the store failed";
 /// The summary of a limit that is not the client's.
 pub(super) const SERVICE_FULL: &str = "the service is full";
-/// How older mailboxes word the limits of their node, in part.
-const NODE_LIMITS: [&str; 5] =
-    ["the disk of ", "the store of ", " mailboxes", " messages and recent ids", "the mailbox file was "];
 /// Precedes the error of a layer, which has the same reason as a denial.
 const LAYER_FAILED: &str = "a layer failed: ";
 /// A message that states an outcome, but has no cause.
@@ -65,7 +62,9 @@ fn quotes_cause(code: Option<Code>, text: &str) -> bool {
     }
 }
 
+/// Whether a mailbox's error is about the capacity of its node, and not about the client's mailbox or upload.
 fn quotes_node_limit(text: &str) -> bool {
-    let limit = text.split_once("not executed: full: ");
-    limit.is_some_and(|(_, why)| NODE_LIMITS.iter().any(|phrase| why.contains(phrase)))
+    text.split_once("not executed: full: ").is_some_and(|(_, why)| {
+        !(why.starts_with("the payload ") || (why.starts_with("the mailbox ") && why.contains(" has ")))
+    })
 }

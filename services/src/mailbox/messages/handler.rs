@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use qmesh::{
-    Context, Metadata, Role, Server,
+    Context, Metadata, Server,
     limit::Limit,
     trace::{OperationType, TraceParent},
 };
@@ -89,9 +89,8 @@ impl Messages for Handler {
             message.headers.remove(ENTITY_HEADER);
             message.add_headers_if_they_fit(vec![(ENTITY_HEADER, entity.to_owned())]);
         }
-        let is_external = cx.original_caller().role() == Role::Client;
         let receipt = Box::pin(client.send(message)).await;
-        let receipt = receipt.map_err(|error| MessagesError::of_send(error, is_external))?;
+        let receipt = receipt.map_err(|error| MessagesError::of_send(error, cx))?;
         Ok(Sent { id: receipt.id, is_repeat: receipt.is_repeat })
     }
 
