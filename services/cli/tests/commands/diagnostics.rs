@@ -33,9 +33,10 @@ async fn wait_for_event(child: &mut crate::host::Subprocess, wanted: &Value) -> 
 async fn logs_of_all_nodes_are_searched_and_followed() {
     let host = Host::new();
     let _dev = host.dev().await;
+    let _first = host.start(&["serve", "clock.Clock", "--name", "a", "--log", "info"]).await;
     let mut follower = host.spawn(&["logs", "--follow", "-o", "json", "--node", "dev", "SERVICE_READY"]);
-    wait_for_event(&mut follower, &json!({"node": "dev", "level": "info"})).await;
-    let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
+    wait_for_event(&mut follower, &json!({"node": "a", "level": "info"})).await;
+    let _second = host.start(&["serve", "echo.Echo", "--name", "b", "--log", "info"]).await;
     wait_for_event(&mut follower, &json!({"node": "b", "target": "qmesh::event"})).await;
 
     let table = host.run(&["logs", "--node", "dev", "--of", "b", "-n", "1", "echo.Echo"]).await.stdout;
