@@ -201,12 +201,8 @@ async fn a_node_that_retains_no_traces_still_propagates_them() {
     assert!(nodes[1].client::<BackClient>().panics().await.is_err());
     sleep(millis(10)).await;
     assert_eq!(nodes[1].traces(&TraceFilter::default()), []);
-    assert_eq!(
-        nodes[0].traces(&TraceFilter::default()).len(),
-        1,
-        "traces that start at `front` are not retained"
-    );
-    let call = &nodes[0].traces(&with_outcome("panicked"))[0];
+    let [from_front, call] = &nodes[0].traces(&TraceFilter::default())[..] else { panic!("two calls") };
+    assert_eq!(spans(&nodes, &from_front.trace).len(), 1, "traces that start at `front` are not recorded");
     let expected = [
         "caller: client tests.Front/breaks service_error",
         "  caller: client tests.Front/breaks service_error",
@@ -271,13 +267,6 @@ async fn a_failed_call_that_was_not_sampled_leaves_one_span() {
     assert_eq!(retained.len(), 1);
     // `qmesh.alone` marks the only retained span of a trace that was not sampled.
     assert_eq!(retained[0].attributes["qmesh.alone"], true);
-    // One kind of failure gets 1000 late spans a second, and then one in 10 ms.
-    for _ in 0..5000 {
-        assert!(client.slow().timeout(Duration::ZERO).await.is_err());
-    }
-    let mut all_failed = with_outcome("failed");
-    all_failed.max = u32::MAX;
-    assert_eq!(nodes[2].traces(&all_failed).len(), 1001);
     TestMesh::shut_down(nodes).await;
 }
 

@@ -164,3 +164,20 @@ impl LateLimit {
         self.passed[usize::from(slot) % LATE_CLASS_SLOTS].swap(stamp, Relaxed) != stamp
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_is_limited_with_one_text_or_many_and_another_error_still_passes() {
+        let limit = LateLimit::new();
+        let passed = |shape: fn(u64) -> u64| {
+            (0..10_000).filter(|number| limit.passes(&|| Class { group: 1, shape: shape(*number) })).count()
+        };
+        assert_eq!(passed(|_| 0), LATE_SPANS_PER_SECOND as usize + 1);
+        assert!(limit.passes(&|| Class { group: 1, shape: 1 << 40 }));
+        assert!(passed(|number| number) < 2 * LATE_RARE_SPANS_PER_SECOND as usize);
+        assert!(limit.passes(&|| Class { group: 2 << 40, shape: 0 }));
+    }
+}
