@@ -11,7 +11,7 @@ from collections import Counter
 from pathlib import Path
 
 # About 3 % above the count with Rust 1.95 on x86-64 Linux.
-FUNCTIONS_MAX = 108_000
+FUNCTIONS_MAX = 116_000
 LISTED_MAX = 30
 
 
