@@ -1,8 +1,8 @@
 //! A node's traces and metrics. They are exported only through a tracer and a meter that the program
 //! provides.
 //!
-//! A node neither installs nor reads process-wide state. It propagates the trace context of incoming calls,
-//! with or without a tracer.
+//! A node installs no process-wide state, but reads the process's retained log records. It propagates the trace
+//! context of incoming calls, with or without a tracer.
 //!
 //! Without the `opentelemetry` feature, there is no tracer or meter, and `stand_in` provides the trace types.
 

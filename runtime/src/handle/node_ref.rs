@@ -209,7 +209,7 @@ impl NodeRef {
         self.0.limiters.get(limit)
     }
 
-    /// Whether every known instance of a service is [internal](crate::Server::internal). Those of cc31c7e8 never are.
+    /// Whether every known instance of a service is [internal](crate::Server::internal). cc31c7e8 has no such mark.
     #[must_use]
     pub fn is_internal_everywhere(&self, service: &str) -> bool {
         self.0.is_internal_everywhere(service)

@@ -154,7 +154,7 @@ pub struct About {
     /// The actors and task groups that have panicked in the last minute.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) panics: Vec<Warning>,
-    /// The problems that the node's history shows, and those of its exporters.
+    /// The problems found in the node's history and exporters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) findings: Vec<Finding>,
 }

@@ -125,7 +125,7 @@ fn channel(to: &ExportTarget) -> Result<Channel, ExportError> {
     if to.connector.tls.is_none() {
         return Ok(endpoint(to.endpoint.origin.clone())?.connect_lazy());
     }
-    // tonic's own TLS would choose a crypto provider itself, so tonic is told of none.
+    // tonic's TLS stays off, because it would choose its own crypto provider.
     let origin = to.endpoint.origin.parse().map_err(exporter_error)?;
     let endpoint = endpoint(format!("http://{}", to.endpoint.authority()))?.origin(origin);
     let connector = to.connector.clone();

@@ -72,7 +72,7 @@ impl KeySketch {
         self.sampler.skips()
     }
 
-    /// Records a sampled call. `wait` is that of the oldest call in the queue of its entity.
+    /// Records a sampled call. `wait` is the age of the oldest call in its entity's queue.
     #[cold]
     pub(crate) fn sample(&self, key: &str, wait: Duration) {
         self.add(truncated(key), self.sampler.draw(FULLY_SAMPLED), millis(wait));
