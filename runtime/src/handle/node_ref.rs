@@ -8,6 +8,7 @@ use std::{
 
 use qmesh_discovery::Directory;
 use qmesh_transport::{Credentials, NodeId};
+use tokio::time::Instant;
 
 #[cfg(feature = "opentelemetry")]
 use crate::telemetry::observe::{Metric, Reading};
@@ -29,7 +30,7 @@ use crate::{
             authorize::{self, Decision},
         },
     },
-    telemetry::{MessageOperation, MessageSpan, Trace, TraceParent},
+    telemetry::{MessageOperation, MessageSpan, RetentionDecision, Trace, TraceParent},
     time::ClockWatch,
     wire::messages::OpenMethod,
 };
@@ -360,6 +361,20 @@ impl NodeRef {
     #[must_use]
     pub fn message_span(&self, operation: MessageOperation<'_>) -> Option<MessageSpan> {
         operation.begin(self.0.telemetry(), self.name())
+    }
+
+    /// Decides whether a message that is sent now [starts a trace](MessageOperation::starts_trace). As for a call,
+    /// that is so outside handlers, and within [`kept_traces_per_second`](crate::Config::kept_traces_per_second).
+    #[must_use]
+    #[inline]
+    pub fn admits_trace(&self) -> bool {
+        self.0.telemetry().retention() == RetentionDecision::StartsTrace
+    }
+
+    /// Reports the end of an operation without a [recorded](MessageSpan::is_recorded) span. If it has an `error`
+    /// or was slow, the node retains a span for it, as it does for a call.
+    pub fn message_ended(&self, operation: &MessageOperation<'_>, since: Instant, error: Option<&str>) {
+        operation.store_late(self.0.telemetry(), since, error);
     }
 
     /// Starts a span for work that continues a [stored trace](TraceParent::resumable). Returns `None` if there

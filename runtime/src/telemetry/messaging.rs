@@ -1,8 +1,11 @@
 //! Spans for queued messages, following OpenTelemetry's messaging conventions.
 //!
-//! These spans only continue existing traces, so a message without a trace has no overhead.
+//! A send starts a trace within the rate of retained traces. Any other span only continues a trace, except for the
+//! late span of a consumer that has failed or was slow.
 
 use std::fmt::Display;
+
+use tokio::time::Instant;
 
 use crate::{
     call::Failure,
@@ -10,10 +13,10 @@ use crate::{
         Telemetry,
         client::{TraceDecision, decide_sampling},
         moment::Moment,
-        names::{self, Status},
+        names::{self, MethodName, Status},
         open_telemetry::{Context, KeyValue, trace::SpanKind},
         parent::{TraceParent, Within},
-        recorder::RetentionDecision,
+        recorder::{LateCall, RetentionDecision},
         span::{Span, SpanParent},
         trace::Unsampled,
         tracer::NewSpan,
@@ -45,6 +48,7 @@ pub struct MessageOperation<'a> {
     id: Option<&'a str>,
     /// The creation context: the trace context that the message carries from its producer.
     created: TraceParent,
+    starts_trace: bool,
 }
 
 /// The span of a [`MessageOperation`], or of [other work](crate::NodeRef::span). It ends when it is dropped. If the
@@ -54,12 +58,15 @@ pub struct MessageSpan {
     span: Span,
     /// The status to record if the operation was marked as failed.
     failed: Option<Status>,
+    /// The text of the error, or empty.
+    cause: String,
+    records_causes: bool,
 }
 
 impl<'a> MessageOperation<'a> {
     /// Creates an operation with a name such as `publish` or `ack`, on a message of this queue or topic.
     pub fn new(kind: OperationType, name: &'static str, destination: &'a str) -> Self {
-        Self { kind, name, destination, id: None, created: TraceParent::default() }
+        Self { kind, name, destination, id: None, created: TraceParent::default(), starts_trace: false }
     }
 
     /// Sets the id of the message.
@@ -73,46 +80,97 @@ impl<'a> MessageOperation<'a> {
         Self { created, ..self }
     }
 
-    /// Starts the span, if there is a trace to continue.
+    /// Lets a send outside any trace start one. Pass the result of
+    /// [`NodeRef::admits_trace`](crate::NodeRef::admits_trace).
+    pub const fn starts_trace(mut self, starts_trace: bool) -> Self {
+        self.starts_trace = starts_trace;
+        self
+    }
+
+    /// Starts the span, if there is a trace to continue or to start.
     pub(crate) fn begin(self, telemetry: &Telemetry, node: &str) -> Option<MessageSpan> {
-        let is_creation = self.created.is_none();
+        let has_trace = || self.starts_trace || !TraceParent::resumable().is_none();
         let (parent, links) = match self.kind {
-            OperationType::Send | OperationType::Settle if TraceParent::resumable().is_none() => return None,
+            OperationType::Send | OperationType::Settle if !has_trace() => return None,
             OperationType::Send | OperationType::Settle => {
-                (Context::current(), [self.created.into_span(), None])
+                (Context::current(), [self.created.clone().into_span(), None])
             }
             OperationType::Receive | OperationType::Process => {
                 let links = [self.created.clone().into_span(), TraceParent::current().into_span()];
-                (self.created.context()?, links)
+                (self.created.clone().context()?, links)
             }
         };
-        let (operation_type, kind) = match self.kind {
-            OperationType::Send if is_creation => ("send", SpanKind::Producer),
-            OperationType::Send => ("send", SpanKind::Client),
-            OperationType::Receive => ("receive", SpanKind::Client),
-            OperationType::Process => ("process", SpanKind::Consumer),
-            OperationType::Settle => ("settle", SpanKind::Client),
-        };
         let new = NewSpan {
-            name: format!("{} {}", self.name, self.destination).into(),
-            kind,
+            name: self.span_name().into(),
+            kind: self.span_kind(),
             attributes: vec![KeyValue::new(names::NODE, node.to_owned())],
             links: links.into_iter().flatten().collect(),
             since: Moment::now(),
         };
-        let mut span = start_below(telemetry, parent, RetentionDecision::Inherits, new);
-        span.set(names::MESSAGING_SYSTEM, names::SYSTEM);
-        span.set(names::OPERATION_NAME, self.name);
-        span.set(names::OPERATION_TYPE, operation_type);
-        span.set(names::DESTINATION, self.destination.to_owned());
-        if let Some(id) = self.id {
-            span.set(names::MESSAGE_ID, id.to_owned());
+        let retention =
+            if self.starts_trace { RetentionDecision::StartsTrace } else { RetentionDecision::Inherits };
+        let mut span = start_below(telemetry, parent, retention, new);
+        for attribute in self.attributes() {
+            span.set_attribute(attribute);
         }
-        Some(MessageSpan { span, failed: None })
+        Some(MessageSpan::new(telemetry, span))
+    }
+
+    /// Stores the span of an operation that was not recorded, if it has failed or was slow.
+    pub(crate) fn store_late(&self, telemetry: &Telemetry, since: Instant, error: Option<&str>) {
+        let status = if error.is_some() { Status::ServiceError } else { Status::Ok };
+        let Some(recorder) = telemetry.recorder().filter(|recorder| recorder.is_notable(status, since))
+        else {
+            return;
+        };
+        let name = self.span_name();
+        let late = LateCall {
+            method: MethodName { service: &name, method: "" },
+            kind: self.span_kind(),
+            since,
+            status,
+            code: None,
+            detail: error.filter(|_| telemetry.records_causes()).unwrap_or_default(),
+            trace: None,
+        };
+        recorder.store_late(&late, &|attributes| attributes.extend(self.attributes()));
+    }
+
+    fn span_name(&self) -> String {
+        format!("{} {}", self.name, self.destination)
+    }
+
+    const fn span_kind(&self) -> SpanKind {
+        match self.kind {
+            OperationType::Send if self.created.is_none() => SpanKind::Producer,
+            OperationType::Process => SpanKind::Consumer,
+            OperationType::Send | OperationType::Receive | OperationType::Settle => SpanKind::Client,
+        }
+    }
+
+    fn attributes(&self) -> Vec<KeyValue> {
+        let operation_type = match self.kind {
+            OperationType::Send => "send",
+            OperationType::Receive => "receive",
+            OperationType::Process => "process",
+            OperationType::Settle => "settle",
+        };
+        let mut attributes = vec![
+            KeyValue::new(names::MESSAGING_SYSTEM, names::SYSTEM),
+            KeyValue::new(names::OPERATION_NAME, self.name),
+            KeyValue::new(names::OPERATION_TYPE, operation_type),
+            KeyValue::new(names::DESTINATION, self.destination.to_owned()),
+        ];
+        attributes.extend(self.id.map(|id| KeyValue::new(names::MESSAGE_ID, id.to_owned())));
+        attributes
     }
 }
 
 impl MessageSpan {
+    const fn new(telemetry: &Telemetry, span: Span) -> Self {
+        Self { span, failed: None, cause: String::new(), records_causes: telemetry.records_causes() }
+    }
+
     pub(crate) fn resume(
         telemetry: &Telemetry,
         node: &str,
@@ -126,7 +184,7 @@ impl MessageSpan {
             ..NewSpan::internal("", Moment::now())
         };
         let span = start_below(telemetry, parent, RetentionDecision::Inherits, new);
-        Some(Self { span, failed: None })
+        Some(Self::new(telemetry, span))
     }
 
     /// Returns this span as a trace parent, for message headers or another process.
@@ -145,6 +203,21 @@ impl MessageSpan {
         let status = failure.map_or(Status::ServiceError, |failure| Status::Failed(failure.reason()));
         self.span.set(names::ERROR_TYPE, status.code());
         self.failed = Some(status);
+    }
+
+    /// Marks the operation as failed with the program's own error. The text is subject to
+    /// [`trace_causes`](crate::Config::trace_causes).
+    pub fn fail_with(&mut self, error: &str) {
+        self.fail(None);
+        if self.records_causes {
+            error.clone_into(&mut self.cause);
+        }
+    }
+
+    /// Returns `true` if the span belongs to a trace that the nodes record.
+    #[must_use]
+    pub const fn is_recorded(&self) -> bool {
+        self.span.as_parent().retained.is_some()
     }
 }
 
@@ -171,6 +244,10 @@ pub(super) fn start_below(
 
 impl Drop for MessageSpan {
     fn drop(&mut self) {
-        self.span.end_internal(self.failed, Moment::now());
+        if self.cause.is_empty() {
+            self.span.end_internal(self.failed, Moment::now());
+        } else {
+            self.span.end_internal_with_error(&self.cause, Moment::now());
+        }
     }
 }

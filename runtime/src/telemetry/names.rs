@@ -207,9 +207,9 @@ pub(crate) fn scope() -> opentelemetry::InstrumentationScope {
     scope.with_version(env!("CARGO_PKG_VERSION")).with_schema_url(SCHEMA_URL).build()
 }
 
-/// The value of [`RPC_METHOD`], which is also the name of the span.
+/// The value of [`RPC_METHOD`], which is also the name of the span. A span that is not a call has no `method`.
 pub(crate) fn method(service: &str, method: &str) -> String {
-    format!("{service}/{method}")
+    if method.is_empty() { service.to_owned() } else { format!("{service}/{method}") }
 }
 
 #[cfg(test)]

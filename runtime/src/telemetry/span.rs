@@ -160,7 +160,6 @@ impl Span {
     }
 
     /// Like [`end_internal`](Self::end_internal), for a span of the program that has returned an error.
-    #[cfg(feature = "tracing-layer")]
     pub(crate) fn end_internal_with_error(&mut self, error: &str, at: Moment) {
         let error = truncated(error, TEXT_BYTES_MAX);
         if let Some(RecorderSpan { open, .. }) = &mut self.retained {

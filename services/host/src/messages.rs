@@ -8,14 +8,17 @@ use qmesh::{
     Backoff, ErrorCode as _, Failure, NodeRef, Outcome, Reason,
     outside::DrainHold,
     raw::ServeError,
-    trace::{MessageOperation, OperationType, TraceParent},
+    trace::{MessageOperation, MessageSpan, OperationType, TraceParent},
 };
 use qmesh_services::{
     mailbox::{self, Deliveries, Delivery, MailboxError, Mailboxes, Receive},
     topics::{self, Item, Publication, Subscribe, Subscription, TopicError, Topics},
 };
 use serde::{Deserialize, Serialize};
-use tokio::{sync::OnceCell, time::sleep};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, sleep},
+};
 
 use crate::{
     frame::{Answer, Invocation, InvocationContext, Target},
@@ -73,7 +76,7 @@ struct MailboxMessage<'a> {
     payload: &'a Bytes,
     key: Option<&'a str>,
     content_type: Option<&'a str>,
-    headers: &'a BTreeMap<String, String>,
+    headers: BTreeMap<&'a str, &'a str>,
     attempts: u32,
     unix_ms: u64,
 }
@@ -274,7 +277,7 @@ async fn deliver(offer: &Arc<Offer>, delivery: Delivery) {
         payload,
         key: key.as_deref(),
         content_type: content_type.as_deref(),
-        headers,
+        headers: headers_for_handler(headers.iter().map(|(name, value)| (name.as_str(), value.as_str()))),
         attempts: delivery.attempts,
         unix_ms: delivery.unix_ms,
     });
@@ -330,27 +333,49 @@ async fn notify_all(
 
 /// Runs a subscriber's handler. The worker logs its failure.
 async fn notify(offer: &Arc<Offer>, message: &topics::Message, arguments: &[u8]) {
-    let operation = MessageOperation::new(OperationType::Process, "process", message.topic());
-    let span = offer.worker.node.message_span(operation.created(message.trace_parent()));
+    let node = &offer.worker.node;
+    let operation = || MessageOperation::new(OperationType::Process, "process", message.topic());
+    let mut span = node.message_span(operation().created(message.trace_parent()));
+    let since = Instant::now();
     let invoking = invoke(offer, message.publisher(), arguments);
-    let Some(mut span) = span else { return drop(invoking.await) };
-    match span.within(invoking).await {
-        Ok(Answer::Reply { .. }) => {}
-        Ok(Answer::Error { .. }) => span.fail(None),
-        Ok(Answer::Failed(failure)) | Err(failure) => span.fail(Some(&failure)),
+    let answer = match &span {
+        Some(span) => span.within(invoking).await,
+        None => invoking.await,
+    };
+    let error = match &answer {
+        Ok(Answer::Reply { .. }) => None,
+        Ok(Answer::Error { status, .. }) => Some(status.message.as_str()),
+        Ok(Answer::Failed(failure)) | Err(failure) => Some(failure.detail()),
+    };
+    match (&mut span, &answer) {
+        (Some(span), Ok(Answer::Error { status, .. })) => span.fail_with(&status.message),
+        (Some(span), Ok(Answer::Failed(failure)) | Err(failure)) => span.fail(Some(failure)),
+        _ => {}
+    }
+    if !span.as_ref().is_some_and(MessageSpan::is_recorded) {
+        node.message_ended(&operation(), since, error);
     }
 }
 
 fn topic_message(message: &topics::Message, missed: u32, interrupted: bool) -> TopicMessage<'_> {
-    let (payload, headers) = (Bytes::copy_from_slice(message.payload()), message.headers().collect());
     TopicMessage {
         topic: message.topic(),
         publisher: message.publisher(),
-        payload,
-        headers,
+        payload: Bytes::copy_from_slice(message.payload()),
+        headers: headers_for_handler(message.headers()),
         missed,
         interrupted,
     }
+}
+
+/// Leaves out a `tracestate` that only carries a trace of the nodes. The handler gets that with its context.
+fn headers_for_handler<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>) -> BTreeMap<&'a str, &'a str> {
+    let mut headers: BTreeMap<_, _> = headers.collect();
+    let is_of_nodes = |state: &&str| state.starts_with("qmesh=") && !state.contains(',');
+    if !headers.contains_key("traceparent") && headers.get("tracestate").is_some_and(is_of_nodes) {
+        headers.remove("tracestate");
+    }
+    headers
 }
 
 /// Runs a handler for a message, within the current trace.

@@ -75,6 +75,11 @@ fn lease_ms() -> u64 {
 }
 
 impl Ending {
+    /// The reason, if the attempt has failed.
+    pub(super) fn error(&self) -> Option<&str> {
+        if let Self::Fail(why) | Self::Reject(why) = self { Some(why) } else { None }
+    }
+
     pub(super) fn fail(why: &str) -> Self {
         Self::Fail(truncate_reason(why))
     }

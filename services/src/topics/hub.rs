@@ -12,7 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh::{NodeRef, trace::TraceParent};
+use qmesh::NodeRef;
 use tokio::{
     sync::Notify,
     task::coop::consume_budget,
@@ -105,7 +105,7 @@ impl Topics {
     /// # Cancel safety
     /// Dropping it before it resolves publishes nothing.
     pub async fn publish(&self, topic: &str, payload: &[u8]) -> Result<Published, TopicError> {
-        if !TraceParent::resumable().is_none() {
+        if self.0.traces_publication() {
             let publication = Publication::new(topic, payload.to_vec());
             return Box::pin(async move { self.publish_in_trace(&publication).await }).await;
         }
@@ -117,7 +117,7 @@ impl Topics {
     /// # Errors
     /// Same as [`publish`](Self::publish).
     pub async fn publish_with(&self, publication: &Publication) -> Result<Published, TopicError> {
-        if TraceParent::resumable().is_none() {
+        if !self.0.traces_publication() {
             return self.publish_unchanged(publication).await;
         }
         Box::pin(self.publish_in_trace(publication)).await

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use qmesh::{
     NodeRef, PeerIdentity, Receiver,
-    trace::{MessageSpan, OperationType, TraceParent, Within, within},
+    trace::{MessageOperation, MessageSpan, OperationType, TraceParent, Within, within},
 };
 use tokio::{
     sync::Notify,
@@ -42,6 +42,8 @@ pub struct Delivery {
     leases: Leases,
     is_settled: bool,
     span: Option<Box<MessageSpan>>,
+    /// When the application received the message. `None` before that, and once the result is recorded.
+    processed_since: Option<Instant>,
 }
 
 /// The leases of one `receive` or `fetch`. The renewal task exits when the last clone is dropped.
@@ -136,6 +138,19 @@ impl Delivery {
     pub(super) fn begin_processing(&mut self) {
         let node = &self.leases.0.0.mailboxes.node;
         self.span = trace::begin_receiving(node, OperationType::Process, "process", &self.envelope);
+        self.processed_since = Some(Instant::now());
+    }
+
+    /// Records the result of the processing in the node's traces. Only the first result counts.
+    pub(super) fn end_processing(&mut self, error: Option<&str>) {
+        let Some(since) = self.processed_since.take() else { return };
+        if let (Some(span), Some(error)) = (&mut self.span, error) {
+            span.fail_with(error);
+        }
+        if !self.span.as_deref().is_some_and(MessageSpan::is_recorded) {
+            let operation = MessageOperation::new(OperationType::Process, "process", &self.recipient);
+            self.leases.node().message_ended(&operation.id(&self.id), since, error);
+        }
     }
 
     pub(in crate::mailbox) const fn lease(&self) -> Lease {
@@ -160,9 +175,7 @@ impl Delivery {
 
     fn mark_settled(&mut self, ending: &Ending) {
         self.is_settled = true;
-        if let (Some(span), Ending::Fail(_) | Ending::Reject(_)) = (&mut self.span, ending) {
-            span.fail(None);
-        }
+        self.end_processing(ending.error());
     }
 
     /// Queues a settlement, which the renewal task sends to the mailbox.
@@ -294,8 +307,15 @@ impl LeaseStream {
                 .as_ref()
                 .map_or(Ok(None), |_| envelope.verify(&shared.mailboxes.node.credentials()));
             let leases = self.leases.clone();
-            let mut delivery =
-                Delivery { envelope, signer: None, lease, leases, is_settled: false, span: None };
+            let mut delivery = Delivery {
+                envelope,
+                signer: None,
+                lease,
+                leases,
+                is_settled: false,
+                span: None,
+                processed_since: None,
+            };
             let name = Name::parse(&shared.mailbox)?;
             match signer {
                 _ if delivery.recipient != name.mailbox => {

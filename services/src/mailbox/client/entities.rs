@@ -147,7 +147,7 @@ fn idempotency_key(delivery: &Delivery) -> String {
 
 /// Returns the failure if the entity is unavailable.
 async fn call_and_settle(
-    delivery: Delivery,
+    mut delivery: Delivery,
     call: Result<PendingCall, Ending>,
     drain: &DrainHold,
 ) -> Option<Failure> {
@@ -160,6 +160,8 @@ async fn call_and_settle(
         },
         Err(ending) => (ending, None),
     };
+    // Only the entity's own span has the text of its error, because its service decides who may read that.
+    delivery.end_processing(ending.error().map(|_text| ""));
     if ending == Ending::Release {
         let _draining_or_due = timeout(OUTAGE_DELAY, drain.begun()).await;
     }
