@@ -12,7 +12,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.qmesh_service }} has no instance in use. Start or undrain one."
-      # Only the failures of the mesh count, without the mistakes of callers. The next alert covers a service's own errors.
+      # Counts only mesh failures, without cancelled, refused and malformed calls. The next two alerts count service errors too.
       - alert: QmeshCallsFail
         expr: |
           sum by (rpc_method) (rate(rpc_client_call_duration_seconds_count{rpc_response_status_code!~"ok|service_error|cancelled|refused|bad_arguments"}[5m]))
@@ -20,7 +20,16 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "The mesh fails over 5% of the calls of {{ $labels.rpc_method }}. Run `qmesh doctor`."
+          summary: "Over 5% of the calls of {{ $labels.rpc_method }} end in a mesh failure, not counting service errors. Run `qmesh doctor`."
+      # Counts every failed call, as the other tools do: any status but `ok`. Exclude methods that often return an error by design.
+      - alert: QmeshMostCallsFail
+        expr: |
+          sum by (rpc_method) (rate(rpc_client_call_duration_seconds_count{rpc_response_status_code!="ok"}[5m]))
+          / sum by (rpc_method) (rate(rpc_client_call_duration_seconds_count{rpc_method!="_OTHER"}[5m])) > 0.5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Over half of the calls of {{ $labels.rpc_method }} fail, counting service errors. Run `qmesh trace --outcome failed`."
       - alert: QmeshAllCallsFail
         expr: group by (qmesh_node) (qmesh_findings{qmesh_kind="all_calls_fail"} > 0)
         for: 2m

@@ -21,8 +21,8 @@ tests:
     input_series:
       - { series: 'rpc_client_call_duration_seconds_count{rpc_method="s/bad",rpc_response_status_code="ok"}', values: 0+90x9 }
       - { series: 'rpc_client_call_duration_seconds_count{rpc_method="s/bad",rpc_response_status_code="unavailable"}', values: 0+10x9 }
-      - { series: 'rpc_client_call_duration_seconds_count{rpc_method="s/good",rpc_response_status_code="service_error"}', values: 0+99x9 }
-      - { series: 'rpc_client_call_duration_seconds_count{rpc_method="s/good",rpc_response_status_code="unavailable"}', values: 0+1x9 }
+      - { series: 'rpc_client_call_duration_seconds_count{rpc_method="s/erring",rpc_response_status_code="service_error"}', values: 0+99x9 }
+      - { series: 'rpc_client_call_duration_seconds_count{rpc_method="s/erring",rpc_response_status_code="unavailable"}', values: 0+1x9 }
       - { series: 'rpc_client_call_duration_seconds_count{rpc_method="_OTHER",rpc_response_status_code="unknown_method"}', values: 0+9x9 }
     alert_rule_test:
       - { alertname: QmeshCallsFail, eval_time: 5m }
@@ -30,7 +30,13 @@ tests:
         eval_time: 6m
         exp_alerts:
           - exp_labels: { severity: critical, rpc_method: s/bad }
-            exp_annotations: { summary: "The mesh fails over 5% of the calls of s/bad. Run `qmesh doctor`." }
+            exp_annotations: { summary: "Over 5% of the calls of s/bad end in a mesh failure, not counting service errors. Run `qmesh doctor`." }
+      - { alertname: QmeshMostCallsFail, eval_time: 5m }
+      - alertname: QmeshMostCallsFail
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, rpc_method: s/erring }
+            exp_annotations: { summary: "Over half of the calls of s/erring fail, counting service errors. Run `qmesh trace --outcome failed`." }
   - interval: 1m
     input_series:
       - { series: 'qmesh_node_locked_out_ratio{qmesh_node="a"}', values: 1 1 }

@@ -122,7 +122,7 @@ SERVICE: dict[str, list[Series]] = {
     "$service": [{"echo.Echo": ONE, "*.*": ONE}],
     "Instances": [{"": (3, 3)}, {"": ONE}],
     "Calls per second": [{"": calls(2)}],
-    "Error rate": [{"": (0.48, 0.52)}],
+    "Failed calls": [{"": (0.48, 0.52)}],
     "p99": [{"": FAST}],
     "Queued or running": [{"": (0, 1)}],
     "Restarts in the last hour": [{"": ZERO}],
@@ -133,8 +133,8 @@ SERVICE: dict[str, list[Series]] = {
     "p99 by method: server and client": [{SAY: FAST, FAIL: FAST}, {SAY: DELAYED, FAIL: FAST, WHO: FAST}],
     "p99 by serving node": [{"stable": FAST}],
     "Server latency distribution": [{"+Inf": calls(2 * WINDOW), "*": (0, calls(2 * WINDOW)[1])}],
-    "Server failures and errors": [{f"{FAIL} service_error": calls(1), "* refused": ZERO}],
-    "Client failures and errors": [{"gateway service_error": calls(1), "gateway unavailable": calls(1)}],
+    "Failed calls, as seen by servers": [{f"{FAIL} service_error": calls(1), "* refused": ZERO}],
+    "Failed calls, as seen by clients": [{"gateway service_error": calls(1), "gateway unavailable": calls(1)}],
     "Readiness and restarts": [echoes(ONE), echoes(ZERO)],
     "Queue length and limit": [echoes((0, 1)), {"": (1024, 1024)}],
     "Oldest queued call": [echoes((0, 1))],
@@ -145,6 +145,8 @@ SERVICE: dict[str, list[Series]] = {
 ALERTS: dict[str, list[Series]] = {
     "QmeshNoInstanceInUse": [{"test.Lost": ONE}],
     "QmeshCallsFail": [{WHO: ONE}],
+    # The single call of `append` has no rate.
+    "QmeshMostCallsFail": [{WHO: ONE, FAIL: ONE, READ: ONE}],
     "QmeshAllCallsFail": [{}],
     "QmeshCrashLoop": [{}],
     "QmeshBacklogGrows": [{}],

@@ -328,13 +328,14 @@ impl fmt::Display for CanaryState {
     }
 }
 
-/// Formats the figures as `200 calls, 5.0% failed, p50 2ms, p99 9ms`.
+/// Formats the figures as `200 calls, 5.0% failed (1.0% by a mesh or server fault), p50 2ms, p99 9ms`.
 impl fmt::Display for CanaryFigures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let share = |count| HumanShare(count as f64 / self.calls.max(1) as f64);
-        write!(f, "{} calls, {} failed", self.calls, share(self.failures))?;
-        if self.service_errors > 0 {
-            write!(f, ", {} other errors", share(self.service_errors))?;
+        let failed = self.failures.saturating_add(self.service_errors);
+        write!(f, "{} calls, {} failed", self.calls, share(failed))?;
+        if failed > 0 {
+            write!(f, " ({} by a mesh or server fault)", share(self.failures))?;
         }
         let Some((p50, p99)) = self.p50_us.zip(self.p99_us) else { return Ok(()) };
         let [p50, p99] = [p50, p99].map(|us| HumanDuration(Duration::from_micros(us)));

@@ -108,7 +108,7 @@ export class CallForm {
   /** @param {{ kind: string, content: any, json: string }} answer */
   #answered({ kind, content, json }) {
     if (kind === "value") this.#say("good", "Answered", "", pretty(json));
-    else if (kind === "service_error") this.#say("warn", "The service returned its own error", "", pretty(json));
+    else if (kind === "service_error") this.#say("warn", "Failed: the service returned its own error", "", pretty(json));
     else if (kind === "failed") this.#say("bad", `Failed: ${words(content.outcome)}, ${words(content.reason)}`, "", content.detail);
     else this.#say("bad", "The node did not understand the call", "", String(content));
   }

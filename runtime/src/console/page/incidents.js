@@ -17,7 +17,7 @@ const REFRESH_MS = 3000;
 const MARGIN_MS = 60_000;
 /** @type {Record<string, [label: string, tone: string]>} */
 const KINDS = {
-  errors: ["errors", "bad"], slow: ["slow calls", "warn"], hot_key: ["hot key", "warn"], backlog: ["backlog", "warn"],
+  errors: ["failed calls", "bad"], slow: ["slow calls", "warn"], hot_key: ["hot key", "warn"], backlog: ["backlog", "warn"],
   died: ["death", "bad"], service_failed: ["restart", "bad"],
 };
 

@@ -64,7 +64,7 @@ function summary({ number, unix_ms, in_force, absent, drained, faults, applied, 
 /** @param {CanaryStatus} first */
 function canaryPanel({ service, version }) {
   const facts = new Facts();
-  const failures = new Comparison("Failed calls", version, (it) => (it.calls ? (100 * it.failures) / it.calls : null), "%");
+  const failures = new Comparison("Mesh and server faults", version, (it) => (it.calls ? (100 * it.failures) / it.calls : null), "%");
   const latency = new Comparison("Latency, p99", version, (it) => (it.p99_us === null ? null : it.p99_us / 1000), " ms");
   const body = h("div", { class: "panel-body stack" }, facts.element, h("div", { class: "columns" }, failures.element, latency.element));
   const element = panel(`Canary ${version} of ${service}`, null, body);
@@ -81,5 +81,7 @@ function canaryPanel({ service, version }) {
 /** @param {CanaryFigures} figures */
 function describe({ calls, failures, service_errors, p50_text, p99_text }) {
   const latency = p50_text ? `, p50 ${p50_text}, p99 ${p99_text}` : "";
-  return `${count(calls)} calls, ${count(failures)} failed, ${count(service_errors)} other errors${latency}`;
+  const failed = failures + service_errors;
+  const faults = failed > 0 ? ` (${count(failures)} by a mesh or server fault)` : "";
+  return `${count(calls)} calls, ${count(failed)} failed${faults}${latency}`;
 }

@@ -23,7 +23,9 @@ pub(super) fn failing(mesh_reports: &MeshReports) -> Vec<Finding> {
         let callers = list(by_caller.iter().map(|(caller, _)| *caller).collect_by_insert::<BTreeSet<_>>());
         let at = last.node.as_ref().map(|node| format!(" at {node}")).unwrap_or_default();
         let (ago, reason) = (duration_ms(last.last_ms), &last.reason);
-        let what = format!("{failed} of {service} from {callers} failed, the last {ago} ago{at}: {reason}");
+        let what = format!(
+            "{failed} of {service} from {callers} failed by a mesh or server fault, the last {ago} ago{at}: {reason}"
+        );
         let advice = "`qmesh trace` lists failed calls with their causes; `qmesh why ID` explains one";
         Some(warning("failing_calls", service, what, advice).error())
     };

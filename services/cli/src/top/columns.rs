@@ -89,7 +89,7 @@ macro_rules! call_column {
     };
     (errors of $calls:ident) => {
         number(
-            header("ERRORS", 7),
+            header("FAILED", 7),
             |row| error_percentage(&row.$calls),
             // Scale the error fraction to thousandths, because sorting compares whole numbers.
             |row| SortKey::Number(row.$calls.errors * 1000.0),

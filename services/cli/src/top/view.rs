@@ -84,9 +84,9 @@ fn draw_header(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &M
             Span::from(format!("{} calls/s", HumanRate(snapshot.calls.rate))).bold(),
             dot(),
             if snapshot.calls.errors > 0.0 {
-                Span::from(format!("{} errors", HumanShare(snapshot.calls.errors))).style(tone(Tone::Bad))
+                Span::from(format!("{} failed", HumanShare(snapshot.calls.errors))).style(tone(Tone::Bad))
             } else {
-                Span::from("no errors").style(tone(Tone::Good))
+                Span::from("no failures").style(tone(Tone::Good))
             },
             dot(),
             // `asked` is the node that was queried.
@@ -399,7 +399,7 @@ const HELP: [(&str, &str); 22] = [
     ("q", "quit"),
     ("", ""),
     ("CALLS/S", "calls per second, over the last five seconds"),
-    ("ERRORS", "percentage of calls with a failure or service error"),
+    ("FAILED", "percentage of calls with a mesh failure or a service error"),
     ("P50, P99", "the median and the 99th percentile of call latency"),
     ("OPEN", "calls that are queued or running"),
     ("OLDEST", "the age of the oldest queued call"),

@@ -45,7 +45,7 @@ fn a_large_screen_shows_all_tables() {
     assert!(
         has_in_order(
             &rendered[0],
-            &["qmesh top", "2 nodes", "3 services", "1600 calls/s", "25% errors", "through a"]
+            &["qmesh top", "2 nodes", "3 services", "1600 calls/s", "25% failed", "through a"]
         ),
         "{}",
         rendered[0]
@@ -56,7 +56,7 @@ fn a_large_screen_shows_all_tables() {
     );
     assert!(has_in_order(
         line(&rendered, "SERVICE"),
-        &["CALLS/S▼", "ERRORS", "P50", "P99", "OPEN", "OLDEST", "NODES", "TREND"]
+        &["CALLS/S▼", "FAILED", "P50", "P99", "OPEN", "OLDEST", "NODES", "TREND"]
     ));
     assert!(has_in_order(line(&rendered, "(program)"), &["a", "→ shop.Cart", "b", "400"]), "{rendered:#?}");
     assert!(has_in_order(line(&rendered, "SERVES/S"), &["MAKES/S"]));
@@ -68,7 +68,7 @@ fn a_large_screen_shows_all_tables() {
 fn a_small_screen_shows_one_table_with_its_main_columns() {
     let mut view = ViewState::new();
     let rendered = screen(&view, &shop(), (44, 14));
-    assert!(has_in_order(line(&rendered, "SERVICE"), &["CALLS/S", "ERRORS", "P99"]), "{rendered:#?}");
+    assert!(has_in_order(line(&rendered, "SERVICE"), &["CALLS/S", "FAILED", "P99"]), "{rendered:#?}");
     assert!(!shows(&rendered, "NODES") && !shows(&rendered, "who calls whom"), "{rendered:#?}");
     view.pane = Pane::Edges;
     let rendered = screen(&view, &shop(), (44, 14));
@@ -152,7 +152,7 @@ fn errors_and_the_paused_state_are_shown_at_the_top() {
     view.is_paused = true;
     let rendered = screen(&view, &shop(), (60, 30));
     assert!(has_in_order(&rendered[0], &["paused", "stale data", "a gave no answer"]), "{}", rendered[0]);
-    assert!(!shows(&rendered, "no errors"), "stale numbers are not shown as current: {rendered:#?}");
+    assert!(!shows(&rendered, "no failures"), "stale numbers are not shown as current: {rendered:#?}");
 }
 
 #[test]
