@@ -216,6 +216,7 @@ services:
       GF_PATHS_PROVISIONING: /configuration/provisioning
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
+      # Otherwise Grafana stops its bundled Prometheus plugin to update it, which fails on the read-only file system.
       GF_PLUGINS_PREINSTALL_DISABLED: "true"
     tmpfs: [/tmp]
     volumes: ["configuration:/configuration:ro", "grafana:/var/lib/grafana"]
