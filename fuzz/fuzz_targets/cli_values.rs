@@ -18,6 +18,8 @@ mod plain;
 mod procfile;
 #[path = "../../services/cli/src/commands/call/signature.rs"]
 mod signature;
+#[path = "../../services/cli/src/parse/trace_id.rs"]
+mod trace_id;
 
 use qmesh::__cli::parse::{self, addresses, durations, encoding, names};
 
@@ -30,7 +32,7 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     drop((durations::parse_seconds(text), durations::parse_milliseconds(text), moments::parse_moment(text)));
     drop((procfile::parse(text), procfile::parse_copies(text), env_file::parse(text)));
     drop((names::Name::parse(text), names::to_node_name(text), parse::limits::parse(text)));
-    drop((text.parse::<method::Method>(), signature::parameters(text)));
+    drop((text.parse::<method::Method>(), signature::parameters(text), trace_id::parse(text)));
     drop((plain::parse_server(text), text.parse::<qmesh_gateway::import::Target>()));
     drop((text.parse::<qmesh_qtalk::Address>(), text.parse::<qmesh_gateway::qtalk::ListenAddress>()));
 });

@@ -8,6 +8,7 @@ mod policy;
 mod served;
 
 use std::{
+    collections::BTreeMap,
     fmt::Debug,
     sync::Arc,
     task::{Context, Poll, Waker},
@@ -42,6 +43,7 @@ use crate::{
     contract::Remote,
     control::query::{Answer, Query},
     node::peers::known::KnownPeers,
+    report::history::{History, HistoryQuery, HistoryRequest},
     service::ArgumentOrder,
     telemetry::TraceParent,
     wire::{
@@ -344,7 +346,7 @@ struct Value {
     #[serde(default)]
     choice: Choice,
     #[serde(default)]
-    map: std::collections::BTreeMap<String, i64>,
+    map: BTreeMap<String, i64>,
     #[serde(default)]
     fraction: f32,
 }
@@ -419,6 +421,19 @@ fn value<T: Serialize + DeserializeOwned + Debug>(codec: Codec, bytes: &[u8]) {
 pub fn runtime_question(bytes: &[u8]) {
     json::<Query>(bytes);
     json::<Answer>(bytes);
+    if let Ok(Answer::History(part)) = serde_json::from_slice(bytes) {
+        let query = history_query(Duration::from_hours(1), Duration::from_mins(1));
+        drop(History::merge(&query, &[*part], BTreeMap::new()));
+    }
+    // The console passes on any range of seconds.
+    if let Ok((since, step)) = serde_json::from_slice(bytes) {
+        let query = history_query(Duration::from_secs(since), Duration::from_secs(step));
+        assert!(query.step_ms > 0 && query.from_unix_ms <= query.now_unix_ms, "{query:?}");
+    }
+}
+
+fn history_query(since: Duration, step: Duration) -> HistoryQuery {
+    HistoryQuery::new(&HistoryRequest { service: None, since, step }, 1_800_000_000_000)
 }
 
 fn json<T: Serialize + DeserializeOwned + PartialEq + Debug>(bytes: &[u8]) {
@@ -434,6 +449,11 @@ pub fn runtime_traceparent(bytes: &[u8]) {
     if let Some(id) = TraceParent::from(bytes).tracestate([bytes]).trace_id() {
         assert!(String::from_utf8_lossy(bytes).contains(&id), "the trace id {id} is not in the header");
     }
+}
+
+/// The `OTEL_*` variables, as lines of `NAME=VALUE`.
+pub fn runtime_otel(bytes: &[u8]) {
+    crate::telemetry::fuzz_variables(bytes);
 }
 
 /// The file in which a node stores its peers.
@@ -526,6 +546,7 @@ qmesh_test_support::fuzz_test! {
     runtime_head: 64 << 10,
     runtime_notes: 1 << 20,
     runtime_opened: 8 << 10,
+    runtime_otel: 64 << 10,
     runtime_policy: 256 << 10,
     runtime_policy_file: 512 << 10,
     runtime_question: 32 << 10,

@@ -56,6 +56,8 @@ pub(crate) use client::{
     Attempt, CallShape, CallTrace, MeasuredMethod, RecordedCall, TracedAttempt, begin, begin_on_behalf,
 };
 pub(crate) use commit::CommitSpan;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) use export::fuzz_variables;
 #[cfg(feature = "telemetry")]
 pub use export::{Export, ExportError};
 use exporters::Exporters;

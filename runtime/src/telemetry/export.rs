@@ -49,6 +49,8 @@ use logs::LogQueue;
 use sending::ExportThread;
 use signal::Signal;
 use target::ExportTarget;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) use target::fuzzing::variables as fuzz_variables;
 use variables::Variables;
 
 /// Exports the telemetry of a process. Call [`end`](Self::end) before the process exits.

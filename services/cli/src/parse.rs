@@ -10,5 +10,6 @@ pub(crate) mod one_of;
 pub(crate) mod plain;
 pub(crate) mod procfile;
 pub(crate) mod stock;
+pub(crate) mod trace_id;
 
 pub(crate) use qmesh::__cli::parse::{addresses, durations, encoding, paths};

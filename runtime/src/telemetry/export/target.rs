@@ -1,5 +1,8 @@
 //! Where and how a signal is sent, according to `OTEL_*_EXPORTER` and `OTEL_EXPORTER_OTLP_*`.
 
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(super) mod fuzzing;
+
 use std::{fmt, io, net::IpAddr, path::Path, time::Duration};
 
 use data_encoding::BASE64;

@@ -18,7 +18,7 @@ use waterfall::Detail;
 
 use crate::{
     connect::Target,
-    parse::{durations, moments, names, one_of::OneOf},
+    parse::{durations, moments, names, one_of::OneOf, trace_id},
 };
 
 /// Maximum characters of a key in the list.
@@ -44,7 +44,7 @@ Nodes keep recent traces in memory for a while. Slow and failed traces are kept 
 FROM is the node that made the call. `qmesh call` asks a node to call for it; `qmesh why` names both.")]
 pub(crate) struct Args {
     /// A trace id, or a prefix of one.
-    #[arg(value_name = "ID", value_parser = retained::parse_id)]
+    #[arg(value_name = "ID", value_parser = trace_id::parse)]
     id: Option<String>,
     /// Unfold each call of the trace into its attempts, queue and handler.
     #[arg(long, requires = "id")]

@@ -4,7 +4,7 @@ mod story;
 
 use std::process::ExitCode;
 
-use crate::{commands::trace::retained, connect::Target};
+use crate::{commands::trace::retained, connect::Target, parse::trace_id};
 use qmesh_terminal::{
     output::{self, OutputFormat, Shade, Table, TableCell, bold, faint, shaded},
     text,
@@ -23,7 +23,7 @@ one was chosen, and how it was reached; how each attempt ended; how many retries
 The trace of a call with streams ends when the method returns. It does not show how a stream ended later.")]
 pub(crate) struct Args {
     /// The call's trace id, or a prefix of it.
-    #[arg(value_name = "ID", value_parser = retained::parse_id)]
+    #[arg(value_name = "ID", value_parser = trace_id::parse)]
     id: String,
     #[command(flatten)]
     target: Target,
