@@ -18,6 +18,7 @@
 pub(crate) mod addresses;
 pub(crate) mod attachments;
 mod callbacks;
+mod causes;
 mod credentials;
 pub(crate) mod data_dir;
 mod deaths;

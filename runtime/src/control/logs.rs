@@ -16,8 +16,7 @@ pub(super) fn answer(node: &NodeInner, filter: &LogFilter, after: u64) -> Answer
     }
     #[cfg(feature = "tracing-layer")]
     if let Some(log) = &node.telemetry().log {
-        let is_open = |name: &str| node.serves_internal(name) || node.shows_causes(Some(name));
-        let shows_all = node.shows_causes(None) && node.endpoints().iter().all(|it| is_open(it.name()));
+        let shows_all = node.shows_all_causes();
         let may_read =
             |service: Option<&str>| if service.is_some() { node.shows_causes(service) } else { shows_all };
         return Answer::Logs(log.page(filter, after, &may_read));

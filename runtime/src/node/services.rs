@@ -14,6 +14,7 @@ use std::{
 };
 
 use dashmap::{DashMap, Entry};
+use parking_lot::Mutex;
 use qmesh_discovery::{AnnounceError, NodeState, ServiceRecord};
 
 use crate::{
@@ -22,7 +23,10 @@ use crate::{
     description::ProtobufOrigin,
     events::{EventLog, MeshEvent},
     limit::{Limit, Limiter},
-    node::{NodeInner, Parts},
+    node::{
+        NodeInner, Parts,
+        causes::{FormerServices, Privacy},
+    },
     policy::in_force::InForce,
     report::{StoreReport, UnusableStore, is_internal},
     service::{
@@ -42,6 +46,8 @@ pub(crate) struct Services {
     /// Services that failed too often and are no longer restarted. Their last `&self` calls may still be in
     /// flight and hold keys.
     given_up: DashMap<String, Arc<Endpoint>>,
+    /// Never held while `offers` is accessed.
+    former: Mutex<FormerServices>,
     /// The health of the stores, by service.
     stores: DashMap<String, Arc<StoreHealth>>,
     /// Incremented whenever the services change, which invalidates the clients' routes.
@@ -65,6 +71,10 @@ impl OfferedService {
         let version = self.late_version.as_ref().and_then(|slot| slot.get()).unwrap_or(&self.record.version);
         ServiceRecord { version: version.clone(), ..self.record.clone() }
     }
+
+    fn privacy(&self) -> Privacy {
+        Privacy::of(&self.endpoint, is_internal(&self.record))
+    }
 }
 
 impl Services {
@@ -79,6 +89,19 @@ impl Services {
             endpoint.end("its node has stopped");
         }
         self.given_up.clear();
+    }
+
+    /// Removes the offer of this endpoint. Returns whether there was one.
+    fn withdraw(&self, endpoint: &Arc<Endpoint>) -> bool {
+        let removed = self.offers.remove_if(endpoint.name(), |name, offer| {
+            let is_this = Arc::ptr_eq(&offer.endpoint, endpoint);
+            if is_this {
+                // Before the offer goes, so that a query always finds the service's rules.
+                self.former.lock().add(name, offer.privacy());
+            }
+            is_this
+        });
+        removed.is_some()
     }
 }
 
@@ -110,6 +133,14 @@ impl NodeInner {
     /// Whether this node has an [internal](crate::Server::internal) service of this name.
     pub(crate) fn serves_internal(&self, name: &str) -> bool {
         self.services.offers.get(name).is_some_and(|offer| is_internal(&offer.record))
+    }
+
+    pub(super) fn privacy_of_running(&self, name: &str) -> Option<Privacy> {
+        self.services.offers.get(name).map(|offer| offer.privacy())
+    }
+
+    pub(super) fn former_services(&self) -> &Mutex<FormerServices> {
+        &self.services.former
     }
 
     /// Whether every instance declares this service internal.
@@ -275,7 +306,7 @@ impl NodeInner {
             self.report_ready(&name, false);
         }
         self.parts.supervisor.start(spec).await.map_err(|why| {
-            self.services.offers.remove(&*name);
+            self.services.withdraw(&endpoint);
             ServiceStartError::Actor(why)
         })?;
         if is_ready {
@@ -289,7 +320,7 @@ impl NodeInner {
     pub(crate) async fn stop_service(&self, endpoint: &Arc<Endpoint>) {
         let name = endpoint.name();
         self.services.given_up.remove_if(name, |_, given_up| Arc::ptr_eq(given_up, endpoint));
-        if self.services.offers.remove_if(name, |_, offer| Arc::ptr_eq(&offer.endpoint, endpoint)).is_none() {
+        if !self.services.withdraw(endpoint) {
             return;
         }
         self.services.stores.remove(name);
@@ -327,7 +358,7 @@ impl NodeInner {
         // Insert into `given_up` before removing from `offers`, so that a claim for the service's keys always
         // finds the endpoint in one of the two maps.
         self.services.given_up.insert(name.to_owned(), Arc::clone(&endpoint));
-        self.services.offers.remove(name);
+        self.services.withdraw(&endpoint);
         endpoint.close(&format!("{name} failed too often on {} and is no longer restarted", self.name()));
         self.announce_removal(name);
     }
@@ -382,6 +413,7 @@ impl Default for Services {
         Self {
             offers: DashMap::new(),
             given_up: DashMap::new(),
+            former: Mutex::default(),
             stores: DashMap::new(),
             version: AtomicU64::new(1),
         }

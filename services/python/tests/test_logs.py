@@ -42,9 +42,9 @@ async def test_records_and_exceptions_are_below_their_handler(qmesh_node: Tempor
     async with qmesh.serve(Logging()):
         with pytest.raises(qmesh.Failure) as failed:
             await qmesh.client(Logging).fail()
-        assert "pear" not in str(failed.value)
-        command = [os.environ["QMESH_BINARY"], "trace", Logging.trace, "-o", "json", f"--data-dir={qmesh_node.data_dir}"]
-        spans = json.loads(await asyncio.to_thread(subprocess.check_output, command))
+    assert "pear" not in str(failed.value)
+    command = [os.environ["QMESH_BINARY"], "trace", Logging.trace, "-o", "json", f"--data-dir={qmesh_node.data_dir}"]
+    spans = json.loads(await asyncio.to_thread(subprocess.check_output, command))
     [handler] = [span["span"] for span in spans if span["name"] == "handler"]
     events = {span["name"]: span["attributes"] for span in spans if span["kind"] == "event" and span["parent"] == handler}
     assert events["no price for pear"]["logger"] == events["in a thread"]["logger"] == "shop"

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use qmesh::{ServiceClient as _, diagnostics::history::HistoryRequest};
+use qmesh::{Rules, ServiceClient as _, diagnostics::history::HistoryRequest};
 use qmesh_services::mailbox::{Assembler, Ending, MailboxClient, MailboxRow, Message, Receive, Settlement};
 use tokio::time::sleep;
 
@@ -124,4 +124,26 @@ async fn a_growing_backlog_is_a_finding_and_stays_in_the_history() {
     assert!(growing().await.is_empty());
     let incidents = post.history(&HistoryRequest::default()).await.incidents;
     assert!(incidents[0].text.starts_with("bob had a backlog of 70 messages"), "{incidents:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_name_of_a_mailbox_is_withheld_from_members_once_rules_apply() {
+    let scene = Scene::new();
+    let post = scene.instance("post", |_| {}).await;
+    let ada = scene.user("ada").await;
+    let bob = scene.user("bob").await;
+    for _ in 0..9 {
+        try_join_all((0..5).map(|_| bob.mail.send(Message::to("secret", "job")))).await.unwrap();
+        sleep(secs(10)).await;
+    }
+    let names_the_mailbox = async || {
+        let findings = ada.node.diagnose().await.findings;
+        assert!(findings.iter().any(|finding| finding.kind == "growing_backlog"), "{findings:?}");
+        let history = ada.node.history(&HistoryRequest::default()).await;
+        assert!(history.silent.is_empty(), "{history:?}");
+        [format!("{findings:?}"), format!("{history:?}")].map(|answer| answer.contains("secret"))
+    };
+    assert_eq!(names_the_mailbox().await, [true, true]);
+    post.authorize_by(Rules::new().allow(["node/post", "node/bob"], ["*"]).unwrap());
+    assert_eq!(names_the_mailbox().await, [false, false]);
 }

@@ -2,7 +2,7 @@
 
 use futures_util::{FutureExt as _, future::join_all};
 use qmesh::{
-    Code, Config, Context, Decision, Node, ServiceClient as _, SpanInfo, Status, TraceFilter,
+    Code, Config, Context, Decision, Node, Rules, ServiceClient as _, SpanInfo, Status, TraceFilter,
     diagnostics::{TraceInfo, TraceRow, Waterfall},
 };
 use qmesh_tests::{
@@ -208,4 +208,49 @@ async fn a_service_that_restricts_its_callers_withholds_causes_from_members_by_d
         }
         node.shutdown().await;
     }
+}
+
+/// Whether a member's query finds the text in the traces of `node-0`.
+async fn member_reads(mesh: &TestMesh, text: &str) -> bool {
+    let client = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
+    let (_session, mut control) = client.introduce("tests").await.unwrap();
+    let answer = stranger::query(&mut control, &json!({ "traces": { "max": 99 } })).await.unwrap();
+    assert!(answer["traces"].is_array(), "{answer}");
+    answer.to_string().contains(text)
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_causes_of_an_ended_service_are_shown_until_a_rule_applies() {
+    let mesh = TestMesh::new();
+    let nodes = [mesh.node("node-0").start().await.unwrap(), mesh.node("node-1").start().await.unwrap()];
+    watch::converged(&nodes, secs(10)).await;
+    let open = |name: &'static str| LedgerServer::per_key(|_| Shop).named(name);
+    let restricted = |name| open(name).authorize(|_, _, _| Decision::Allow);
+    let fail = async |service: &str, text: &str| {
+        let ledger = nodes[0].client_named::<LedgerClient>(service);
+        ledger.by_key(text).book(text.to_owned()).await.unwrap_err();
+    };
+    for (server, service, text) in [
+        (open("tests.Shop"), "tests.Shop", "pears"),
+        (open("tests.Stall"), "tests.Stall", "plums"),
+        (restricted("tests.Vault"), "tests.Vault", "gold"),
+        (open("tests.Vault"), "tests.Vault", "silver"),
+    ] {
+        let served = nodes[0].serve(server).await.unwrap();
+        fail(service, text).await;
+        assert!(!member_reads(&mesh, "gold").await);
+        served.stop().await;
+    }
+    assert!(member_reads(&mesh, "pears").await && member_reads(&mesh, "plums").await);
+    assert!(!member_reads(&mesh, "gold").await);
+
+    let _moved = nodes[1].serve(restricted("tests.Shop")).await.unwrap();
+    sleep(secs(5)).await;
+    fail("tests.Shop", "truffles").await;
+    assert!(!member_reads(&mesh, "truffles").await, "the key of a call to another node");
+    nodes[0].serve(restricted("tests.Stall")).await.unwrap().stop().await;
+    assert!(member_reads(&mesh, "pears").await && !member_reads(&mesh, "plums").await);
+    nodes[0].authorize_by(Rules::new().allow(["*"], ["*"]).unwrap());
+    assert!(!member_reads(&mesh, "pears").await);
+    TestMesh::shut_down(nodes).await;
 }

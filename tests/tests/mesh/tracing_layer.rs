@@ -255,3 +255,22 @@ async fn records_and_fields_follow_the_setting_for_causes() {
         node.shutdown().await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_records_of_an_ended_service_follow_the_rules_that_it_had() {
+    for has_rules in [false, true] {
+        let (_layer, mesh) = (install_layer(), TestMesh::new());
+        let node = mesh.node("node-0").start().await.unwrap();
+        let kitchen = KitchenServer::new(|| Cook);
+        let kitchen = if has_rules { kitchen.authorize(|_, _, _| Decision::Allow) } else { kitchen };
+        let served = node.serve(kitchen).await.unwrap();
+        node.client::<KitchenClient>().burn().await.unwrap_err();
+        info!("outside a handler");
+        served.stop().await;
+        for text in ["smoke", "outside a handler"] {
+            let page = logs(&mesh, json!({ "filter": { "text": text } })).await;
+            assert_eq!(page.records.is_empty(), has_rules, "{page:?}");
+        }
+        node.shutdown().await;
+    }
+}

@@ -72,7 +72,7 @@ impl Audience {
     }
 }
 
-/// A service that the node does not serve counts as restricted, and none has an empty name.
+/// A service that the node has never served counts as restricted, and none has an empty name.
 pub(super) fn may_read_everything(may_read: MayRead<'_>) -> bool {
     may_read(Some(""))
 }

@@ -24,6 +24,7 @@ pub(crate) type MayRead<'a> = &'a dyn Fn(Option<&str>) -> bool;
 /// A node's part of a trace, as one reader may see it.
 struct Part<'a> {
     id: TraceId,
+    node: &'a str,
     stored: &'a RetainedTrace,
     may_read: MayRead<'a>,
 }
@@ -43,9 +44,9 @@ impl Recorder {
             if roots.peek().is_none() {
                 continue;
             }
-            let part = Part { id: *id, stored, may_read };
+            let part = Part { id: *id, node: &self.node, stored, may_read };
             if part.matches(filter, text.as_deref()) {
-                found.extend(roots.map(|root| part.summary(root, &self.node)));
+                found.extend(roots.map(|root| part.summary(root)));
             }
         }
         found.truncate(max);
@@ -58,7 +59,7 @@ impl Recorder {
         for (id, stored) in store.traces() {
             if found.len() < ANSWER_SPANS_MAX && id.to_string().starts_with(prefix) {
                 let room = ANSWER_SPANS_MAX - found.len();
-                found.extend(Part { id: *id, stored, may_read }.spans(&self.node, room));
+                found.extend(Part { id: *id, node: &self.node, stored, may_read }.spans(room));
             }
         }
         found
@@ -74,7 +75,9 @@ impl Part<'_> {
         // The limit ends a cycle, which the ids of another node could form.
         for _ in &self.stored.spans {
             if span.kind != SpanKind::Internal && span.name.contains('/') && !span.has(names::DESTINATION) {
-                return (self.may_read)(Some(span.method().service));
+                // Another node's instance may have rules that this node's lacks, so it counts as unknown.
+                let service = if self.is_sent_elsewhere(span) { "" } else { span.method().service };
+                return (self.may_read)(Some(service));
             }
             if span.is_root {
                 return (self.may_read)(None);
@@ -84,6 +87,16 @@ impl Part<'_> {
         }
         // The spans of a running handler do not name their service yet, which counts like an unknown service.
         (self.may_read)(Some(""))
+    }
+
+    /// Whether this is a call or an attempt that went to another node.
+    fn is_sent_elsewhere(&self, call: &RetainedSpan) -> bool {
+        let is_outgoing = |span: &RetainedSpan| matches!(span.kind, SpanKind::Client | SpanKind::Producer);
+        let is_remote = |span: &RetainedSpan| {
+            is_outgoing(span) && span.text(names::PEER).is_some_and(|peer| peer != self.node)
+        };
+        let mut attempts = self.stored.spans.iter().filter(|span| span.parent == call.id);
+        is_outgoing(call) && (is_remote(call) || attempts.any(is_remote))
     }
 
     /// `text` is the filter's, in lower case. Withheld data matches nothing, or a search would reveal it.
@@ -100,8 +113,8 @@ impl Part<'_> {
             && text.is_none_or(has_text)
     }
 
-    fn summary(&self, root: &RetainedSpan, node: &str) -> TraceInfo {
-        let mut info = root.summary(self.id, node);
+    fn summary(&self, root: &RetainedSpan) -> TraceInfo {
+        let mut info = root.summary(self.id, self.node);
         // The last attempt is the one that has replied.
         let last_child = self.stored.spans.iter().rev().find(|span| span.parent == root.id);
         info.peer = info.peer.or_else(|| last_child?.text(names::PEER));
@@ -121,7 +134,8 @@ impl Part<'_> {
     }
 
     /// At most `room` spans. The first one says what is missing.
-    fn spans(&self, node: &str, room: usize) -> Vec<SpanInfo> {
+    fn spans(&self, room: usize) -> Vec<SpanInfo> {
+        let node = self.node;
         let all = &self.stored.spans;
         let (mut shown, mut lacks_events) = (Vec::new(), false);
         for span in all.iter().take(room) {
