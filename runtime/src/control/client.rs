@@ -35,9 +35,11 @@ use crate::{
     call::{CallError, Failure, Metadata, Reason},
     client::{self, DynamicError, ServiceError},
     codec::Json,
+    collections::{CollectByInsert, VecMap},
     config::{Config, Limits},
     control::{
         describe,
+        older_traces::{self, OlderSearch},
         query::{Answer, Query},
     },
     description::Description,
@@ -76,6 +78,8 @@ pub struct ControlClient {
     /// The credentials that the node knows this client by.
     credentials: Credentials,
     node: String,
+    /// Whether the node has the protocol feature `search`. Without it, the node cannot even forward a search.
+    can_search: bool,
     frames: Frames,
     writer: ChannelWriter,
     last_query_id: u64,
@@ -169,13 +173,14 @@ impl ControlClient {
         let lost = LostDials::default();
         let own = LocalHello { credentials: &credentials, incarnation, dial, lost, gossip, issues, timeout };
         let introduced = hello::introduce(own, Arc::clone(&session)).await;
-        let GreetedSession { name: node, mut frames, writer, .. } =
+        let GreetedSession { link, name: node, mut frames, writer } =
             introduced.map_err(|error: HelloError| ControlError::Hello(error.to_string()))?;
         frames.set_limit(question_bytes_max(&Limits::default()));
         Ok(Self {
             session,
             credentials,
             node,
+            can_search: link.features.search,
             frames,
             writer,
             last_query_id: 0,
@@ -266,15 +271,42 @@ impl ControlClient {
     }
 
     /// Returns each node's retained calls that match the filter, newest first. The map has a result or a
-    /// failure for each node name.
+    /// failure for each node name. A node whose version is too old for the search has a failure.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`].
+    /// [`ControlError::NoAnswer`], which is also returned if the connected node is too old to forward the search.
     pub async fn traces(
         &mut self,
         filter: &TraceFilter,
     ) -> Result<BTreeMap<String, Result<Vec<TraceInfo>, Failure>>, ControlError> {
+        if !self.can_search {
+            return self.traces_through_older_node(filter).boxed().await;
+        }
         self.everywhere(Query::Traces(filter.clone()), REPLY_TIMEOUT, extract!(Traces)).await
+    }
+
+    /// An older node forwards only the conditions that it knows, so all nodes respond like older ones.
+    async fn traces_through_older_node(
+        &mut self,
+        filter: &TraceFilter,
+    ) -> Result<BTreeMap<String, Result<Vec<TraceInfo>, Failure>>, ControlError> {
+        let requests = older_traces::requests(filter).map_err(|too_old| self.needs_newer_node(&too_old))?;
+        let mut searches: VecMap<String, Result<OlderSearch<'_>, Failure>> = VecMap::new();
+        for request in requests {
+            let query = Query::Traces(request.clone());
+            for (node, response) in self.everywhere(query, REPLY_TIMEOUT, extract!(Traces)).await? {
+                let search = searches.entry(node).or_insert_with(|| Ok(OlderSearch::new(filter)));
+                match (search, response) {
+                    (Ok(search), Ok(calls)) => search.add(&request, calls),
+                    (search, Err(failure)) => *search = Err(failure),
+                    (Err(_), Ok(_)) => {}
+                }
+            }
+        }
+        Ok(searches
+            .into_iter()
+            .map(|(node, search)| (node, search.and_then(OlderSearch::finish)))
+            .collect_by_insert())
     }
 
     /// Returns each node's retained spans of a trace. The id may be a prefix of the 32 hexadecimal digits,
@@ -581,6 +613,10 @@ impl ControlClient {
     async fn send(&mut self, message: Kind) -> Result<(), String> {
         let frame = framed::encode(kind::CONTROL, &Control { kind: Some(message) });
         self.writer.write_all(frame).await.map_err(|error| error.to_string())
+    }
+
+    fn needs_newer_node(&self, too_old: &Failure) -> ControlError {
+        ControlError::NoAnswer(self.node.clone(), format!("{}; connect to a newer node", too_old.detail()))
     }
 
     fn unexpected(&self, answer: &Answer) -> ControlError {

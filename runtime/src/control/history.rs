@@ -88,9 +88,7 @@ pub(super) fn merge(query: &HistoryQuery, answers: BTreeMap<String, Answer>) -> 
                 continue;
             }
             Answer::Failed(failure) => failure.to_string(),
-            Answer::Unknown(_) => {
-                "its version of qmesh keeps no history, or its part is too large".to_owned()
-            }
+            Answer::Unknown(why) => why,
             _ => "it sent an unexpected response".to_owned(),
         };
         silent.insert(node, why);

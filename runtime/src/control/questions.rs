@@ -15,12 +15,15 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::{
     call::{Failure, Reason},
     control::{
-        canaries, certificates, history, life, logs, policy, probe,
+        canaries, certificates, history, life, logs,
+        older_traces::{self, OlderSearch},
+        policy, probe,
         query::{Answer, Query},
         revision, traffic,
     },
     limit::Limit,
     node::{NodeInner, peers::accept},
+    report::TraceFilter,
     supervisor::Work,
     time::duration::HumanDuration,
     wire::{
@@ -237,7 +240,24 @@ async fn ask(
     if !link.features.questions {
         return Err(Failure::not_sent(Reason::Incompatible, "the node's version does not support queries"));
     }
-    ask_on(&link, &query, deadline).await
+    match (&query, link.features.search) {
+        (Query::Traces(filter), false) => search_older(&link, filter, deadline).boxed().await,
+        (Query::Logs { .. }, false) => Err(older_traces::too_old("to keep logs")),
+        (Query::History(_), false) => Err(older_traces::too_old("to keep a history")),
+        _ => ask_on(&link, &query, deadline).await,
+    }
+}
+
+/// Returns the JSON response that an older node would give if it knew the whole filter.
+async fn search_older(link: &Link, filter: &TraceFilter, deadline: Instant) -> Result<Bytes, Failure> {
+    let mut search = OlderSearch::new(filter);
+    for request in older_traces::requests(filter)? {
+        let json = ask_on(link, &Query::Traces(request.clone()), deadline).await?;
+        // The caller reports any other response.
+        let Ok(Answer::Traces(calls)) = Answer::from_json(&json) else { return Ok(json) };
+        search.add(&request, calls);
+    }
+    Ok(encode(&Answer::Traces(search.finish()?), ANSWER_BYTES_MAX).into())
 }
 
 /// Sends a query on a link, and returns the JSON response.

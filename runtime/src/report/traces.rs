@@ -93,38 +93,38 @@ pub struct SpanInfo {
 
 /// A filter for listing traces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 #[non_exhaustive]
 pub struct TraceFilter {
     /// Only calls of this service.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
     /// Only calls with this result: `ok`, `failed` for any other, `service_error`, `mesh_failure` for
     /// the rest, or the reason of such a failure.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
     /// Only calls that took at least this long, in milliseconds.
-    #[serde(default)]
     pub min_ms: u64,
     /// Only calls that took at most this long, in milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_ms: Option<u64>,
     /// Only traces whose id starts with this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub trace: Option<String>,
     /// Only traces with a call of this method on the node, given as `METHOD` or `SERVICE/METHOD`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub method: Option<String>,
     /// Only traces with a call of this key on the node.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
     /// Only traces with an error or a log event on the node that contains this, in any case.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub text: Option<String>,
     /// Only calls that ended at or after this Unix time, in microseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub from_unix_us: Option<u64>,
     /// Only calls that started at or before this Unix time, in microseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub to_unix_us: Option<u64>,
     /// The maximum number of calls per node. A node returns at most 1024.
     pub max: u32,

@@ -130,6 +130,8 @@ pub(crate) struct PeerFeatures {
     pub(crate) relayed: bool,
     /// The peer accepts renewed certificates on an open session, and ids that a new key has inherited.
     pub(crate) proofs: bool,
+    /// The peer knows every condition of a trace filter, and the queries for logs and history.
+    pub(crate) search: bool,
 }
 
 /// Identifies one of the sessions with a peer.

@@ -266,6 +266,8 @@ export interface TraceFilter {
 export interface TraceList {
   traces: TraceRow[];
   has_more: boolean;
+  /** The nodes whose traces are missing, each with the reason. */
+  silent: Record<string, string>;
 }
 
 export interface SpanInfo {

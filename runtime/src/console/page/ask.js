@@ -94,12 +94,12 @@ export async function findings() {
 
 /**
  * Fetches the retained traces, one row each.
- * @param {TraceFilter} filter
+ * @param {TraceFilter} wanted
  * @param {AbortSignal | null} [signal]
  * @returns {Promise<TraceList>}
  */
-export async function traces(filter, signal) {
-  const { answer } = await post("/api/traces", JSON.stringify(filter), signal);
+export async function traces({ is_notable, ...filter }, signal) {
+  const { answer } = await post("/api/traces", JSON.stringify({ filter, is_notable }), signal);
   return answer;
 }
 

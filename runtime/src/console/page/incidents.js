@@ -41,8 +41,8 @@ export class Fetcher {
 }
 
 /**
- * Names the nodes whose part of a history is missing.
- * @param {History} history
+ * Names the nodes whose part of an answer is missing.
+ * @param {{ silent: Record<string, string> }} answer
  */
 export function omission({ silent }) {
   const [first] = Object.values(silent);

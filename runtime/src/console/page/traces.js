@@ -5,6 +5,7 @@ import { get, traces } from "./ask.js";
 import { h, text } from "./dom.js";
 import { Choice, moment, names, number, word } from "./filters.js";
 import { brief, clock, few, things, words } from "./format.js";
+import { omission } from "./incidents.js";
 import { Table } from "./table.js";
 
 /** @import { TraceFilter, TraceRow } from "./answers.d.ts" */
@@ -51,7 +52,8 @@ export function tracesPage({ argument, refresh: now }) {
     const wanted = searched();
     const [services, listed] = await Promise.all([get("services", "services", signal), traces(wanted, signal)]);
     service.offer(names(services.map((service) => service.name), "all services"));
-    text(total, `${things(listed.traces.length, "trace")}${listed.has_more ? ", the latest of each node" : ""}`);
+    const notes = [things(listed.traces.length, "trace"), listed.has_more && "the latest of each node", omission(listed)];
+    text(total, notes.filter(Boolean).join(", "));
     table.empty = wanted.is_notable ? "No failed or slow call matches. Choose “all calls” to search the others." : "No such call is kept.";
     table.show(listed.traces, JSON.stringify(wanted));
   };

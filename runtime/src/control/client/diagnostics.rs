@@ -11,6 +11,7 @@ use crate::{
         client::{ControlClient, ControlError, REPLY_TIMEOUT},
         diagnosis::{self, Source},
         history,
+        older_traces::too_old,
         query::{Answer, Query},
     },
     events::Happened,
@@ -47,8 +48,11 @@ impl ControlClient {
     /// Returns the last hour of the mesh, like [`Node::history`](crate::Node::history).
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`].
+    /// [`ControlError::NoAnswer`], which is also returned if the connected node's version keeps no history.
     pub async fn history(&mut self, request: &HistoryRequest) -> Result<History, ControlError> {
+        if !self.can_search {
+            return Err(self.needs_newer_node(&too_old("to ask for the history")));
+        }
         let query = HistoryQuery::new(request, unix_ms(system_time()));
         Ok(history::merge(&query, self.ask_all(Query::History(query.clone())).await?))
     }
@@ -123,6 +127,9 @@ impl ControlClient {
         filter: &LogFilter,
         after: &BTreeMap<String, u64>,
     ) -> Result<BTreeMap<String, Result<LogPage, Failure>>, ControlError> {
+        if !self.can_search {
+            return Err(self.needs_newer_node(&too_old("to ask for logs")));
+        }
         let query = Query::Logs { filter: Box::new(filter.clone()), after: 0, after_of: after.clone() };
         self.everywhere(query, REPLY_TIMEOUT, extract!(Logs)).await
     }

@@ -46,6 +46,8 @@ const RELAYED: &str = "relayed";
 /// A node with this feature accepts renewed certificates on an open session, and ids that a new key has
 /// inherited.
 const PROOFS: &str = "proofs";
+/// A node with this feature knows every condition of a trace filter, and the queries for logs and history.
+const SEARCH: &str = "search";
 
 /// A session whose peer has sent its hello, with the control channel.
 #[derive(Debug)]
@@ -181,7 +183,7 @@ async fn read_hello(frames: &mut Frames) -> Result<Hello, HelloError> {
 /// Builds the hello message. `refused` is the reason for refusing the session, or empty.
 pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
     let features = |protocol| {
-        let fixed = [QUESTIONS, KEYS, KEY_QUESTIONS, IDLE_CLOSE, RELAYED, PROOFS];
+        let fixed = [QUESTIONS, KEYS, KEY_QUESTIONS, IDLE_CLOSE, RELAYED, PROOFS, SEARCH];
         [format!("{GOSSIP}{protocol}")].into_iter().chain(fixed.map(str::to_owned))
     };
     let issues = own.issues.into_iter().flat_map(|signer| [ISSUES.to_owned(), format!("{ISSUES}/{signer}")]);
@@ -249,6 +251,7 @@ fn greeted_session(
         idle_close: has(IDLE_CLOSE),
         relayed: has(RELAYED),
         proofs: has(PROOFS),
+        search: has(SEARCH),
         exact: theirs.codecs.iter().any(|codec| codec == Codec::Exact.name()),
     };
     GreetedSession { link: Arc::new(Link::new(session, rank, features)), name, frames, writer }

@@ -138,9 +138,6 @@ async fn list(client: &mut ControlClient, args: &Args, output: OutputFormat) -> 
     for filter in &filters {
         reports.extend(retained::traces(client, filter, output).await?);
     }
-    // Older nodes ignore the times of a filter.
-    let (since, until) = (args.since.map_or(0, unix_us), args.until.map_or(u64::MAX, unix_us));
-    reports.retain(|call| call.unix_us.saturating_add(call.duration_us) >= since && call.unix_us <= until);
     let count = usize::try_from(args.count).unwrap_or(usize::MAX);
     let selection = select(TraceRow::merge(reports), count, !has_filter);
     if output == OutputFormat::Json {
