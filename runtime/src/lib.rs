@@ -232,7 +232,7 @@ pub mod __cli {
     pub use crate::time::own_delay;
 }
 
-/// Internals used by the code that `#[qmesh::service]` generates. Not a stable API.
+/// Internals used by the code that `#[qmesh::service]` generates, and by the built-in services. Not a stable API.
 #[doc(hidden)]
 pub mod __private {
     pub use crate::{
@@ -250,6 +250,7 @@ pub mod __private {
             outline::{MethodOutline, Outline, ProtobufFiles, probe},
         },
         handle::callback::HasClient,
+        report::is_internal,
         service::{
             Answers, CallResult, Context, Contract, Fallible, FallibleStreaming, Form, Forms, Holder, Never,
             Plain, Ports, Reply, Responder, Returns, Serve, Server, StreamForm, StreamForms, StreamReply,

@@ -210,12 +210,6 @@ impl NodeRef {
         self.0.limiters.get(limit)
     }
 
-    /// Whether every known instance of a service is [internal](crate::Server::internal). cc31c7e8 has no such mark.
-    #[must_use]
-    pub fn is_internal_everywhere(&self, service: &str) -> bool {
-        self.0.is_internal_everywhere(service)
-    }
-
     /// Returns the node's limits.
     #[must_use]
     pub fn limits(&self) -> &Limits {

@@ -143,11 +143,6 @@ impl NodeInner {
         &self.services.former
     }
 
-    /// Whether every instance declares this service internal.
-    pub(crate) fn is_internal_everywhere(&self, name: &str) -> bool {
-        self.snapshot().endpoints(name).iter().all(|node| node.service(name).is_some_and(is_internal))
-    }
-
     /// Whether any node declares this service internal. Older nodes declare nothing.
     pub(crate) fn knows_as_internal(&self, name: &str) -> bool {
         let snapshot = self.snapshot();

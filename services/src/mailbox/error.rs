@@ -1,6 +1,6 @@
 //! The error type for mailbox operations.
 
-use qmesh::{CallError, Cause, Failure, NodeRef, Outcome, Reason};
+use qmesh::{__private::is_internal, CallError, Cause, Failure, NodeRef, Outcome, Reason};
 use serde::{Deserialize, Serialize};
 
 /// An error from a mailbox operation. [`outcome`](Self::outcome) reports whether the operation may have run.
@@ -73,7 +73,13 @@ impl MailboxError {
     /// node, unless its version is so old that it does not declare itself internal.
     pub(crate) fn marked_cause_of_send(&self, node: &NodeRef) -> Option<Cause> {
         match self {
-            Self::Full(_) => node.is_internal_everywhere(super::SERVICE).then_some(Cause::Public),
+            Self::Full(_) => {
+                let snapshot = node.directory().snapshot();
+                let mut instances = snapshot.endpoints(super::SERVICE).iter();
+                let are_current =
+                    instances.all(|record| record.service(super::SERVICE).is_some_and(is_internal));
+                are_current.then_some(Cause::Public)
+            }
             other => other.marked_cause(),
         }
     }
