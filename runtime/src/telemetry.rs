@@ -42,6 +42,7 @@ mod span;
 mod stand_in;
 mod state_entry;
 mod summary;
+mod text;
 mod trace;
 mod tracer;
 mod watch;

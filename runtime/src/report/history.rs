@@ -1,7 +1,7 @@
 //! The last hour of a mesh, as `qmesh history` and the console show it. Exported as `qmesh::diagnostics::history`.
 //!
-//! Each node keeps its own part: the calls that it made and served. So the calls of a dead node remain visible
-//! through its callers, and those of a caller that has left through the services.
+//! Each node keeps its own part: the calls that it made and served. So a call remains visible
+//! as long as either its caller or its server runs.
 
 mod incidents;
 mod merge;
@@ -64,7 +64,7 @@ pub struct History {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct CallRow {
-    /// The service, or the method. `_OTHER` collects unknown names, and those beyond a node's limit.
+    /// The service, or the method. `_OTHER` collects the names that are unknown or exceed a node's limit.
     pub name: String,
     /// The sum of the points.
     pub sum: CallPoint,

@@ -40,7 +40,7 @@ use series::{SeriesName, SeriesTable};
 use crate::{
     events::EventLog,
     report::history::{HistoryQuery, NodeHistory, SLOT_MS, SLOTS, Side},
-    telemetry::MethodName,
+    telemetry::{MethodName, text::truncated},
     time::duration::millis,
 };
 
@@ -73,7 +73,7 @@ struct State {
     marks: Marks,
 }
 
-/// Converts the node's times to those of a query, so that the clocks of the nodes need not agree.
+/// Converts the node's times to the requester's clock, so that the clocks of the nodes need not agree.
 #[derive(Clone, Copy)]
 struct Reading<'a> {
     query: &'a HistoryQuery,
@@ -196,10 +196,6 @@ fn start_ms(slot: u32) -> u64 {
 
 fn saturated(count: u64) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
-}
-
-fn truncated(name: &str) -> &str {
-    &name[..name.floor_char_boundary(NAME_BYTES_MAX)]
 }
 
 /// The capacity to add to a list of points, which doubles it but never exceeds an hour.

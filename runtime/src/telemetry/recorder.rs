@@ -23,7 +23,7 @@ use bucket::Bucket;
 use fair::Class;
 #[cfg(feature = "tracing-layer")]
 pub(crate) use kept::{ALLOCATION_OVERHEAD_BYTES, json};
-pub(crate) use kept::{RetainedSpan, TEXT_BYTES_MAX, truncated};
+pub(crate) use kept::{RetainedSpan, TEXT_BYTES_MAX};
 use late::LateLimit;
 pub(crate) use late::{LateCall, UnretainedFailure};
 pub(crate) use search::MayRead;
@@ -42,6 +42,7 @@ use crate::{
             Context, KeyValue,
             trace::{SpanId, SpanKind, TraceContextExt as _, TraceId},
         },
+        text::truncated,
     },
 };
 

@@ -15,7 +15,8 @@ use crate::{
             Array, Context, KeyValue, StringValue, Value,
             trace::{Status as SpanStatus, TraceContextExt as _},
         },
-        recorder::{OpenSpan, Recorder, TEXT_BYTES_MAX, TracePosition, truncated},
+        recorder::{OpenSpan, Recorder, TEXT_BYTES_MAX, TracePosition},
+        text::truncated,
     },
 };
 

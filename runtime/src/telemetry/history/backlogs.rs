@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::VecDeque, time::Duration};
 
-use super::{Reading, growth, saturated, truncated};
+use super::{NAME_BYTES_MAX, Reading, growth, saturated, truncated};
 use crate::{
     collections::SortErased,
     report::history::{BacklogSeries, BacklogStep},
@@ -19,7 +19,7 @@ const PER_SOURCE_MAX: usize = 16;
 pub struct Backlog {
     /// The service that holds the queue.
     pub service: String,
-    /// The queue's name, such as that of a mailbox. Empty for the service's own queue of calls.
+    /// The queue's name, such as a mailbox's. Empty for the service's own queue of calls.
     pub queue: String,
     /// The number of waiting items.
     pub depth: u64,
@@ -59,7 +59,8 @@ impl Backlogs {
         if new.depth == 0 || new.oldest_ms == 0 {
             return;
         }
-        let (service, name) = (truncated(&backlog.service), truncated(&backlog.queue));
+        let (service, name) =
+            (truncated(&backlog.service, NAME_BYTES_MAX), truncated(&backlog.queue, NAME_BYTES_MAX));
         if let Some(known) =
             self.0.iter_mut().find(|queue| *queue.service == *service && *queue.name == *name)
         {
@@ -123,16 +124,5 @@ impl Queue {
 
     fn depth_max(&self) -> u32 {
         self.peaks.iter().map(|peak| peak.depth).max().unwrap_or(0)
-    }
-}
-
-#[cfg(test)]
-impl Backlogs {
-    /// The sizes of its allocations.
-    pub(super) fn allocations(&self) -> Vec<usize> {
-        let sizes = |it: &Queue| {
-            [size_of::<Queue>(), it.service.len(), it.name.len(), it.peaks.capacity() * size_of::<Peak>()]
-        };
-        self.0.iter().flat_map(sizes).collect()
     }
 }

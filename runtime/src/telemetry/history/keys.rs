@@ -1,4 +1,4 @@
-//! The busiest keys of services with entities, and those whose calls had to wait.
+//! The keys of entities that had the most calls, or whose calls had to wait.
 //!
 //! Each service counts a sample of its calls with the Space-Saving algorithm (Metwally, Agrawal and El Abbadi,
 //! "Efficient Computation of Frequent and Top-k Elements in Data Streams", 2005).
@@ -7,7 +7,7 @@ use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
-use super::{Reading, sampler::Sampler, truncated};
+use super::{NAME_BYTES_MAX, Reading, sampler::Sampler, truncated};
 use crate::{
     collections::SortErased,
     report::history::{BusyKey, SLOT_MS},
@@ -42,7 +42,7 @@ struct KeyCounter {
     key: Box<str>,
     /// The calls since the key got this counter.
     calls: u64,
-    /// `calls`, plus those of the keys that had the counter before.
+    /// All calls that this counter has counted, also for earlier keys.
     rank: u64,
     wait_ms: u64,
 }
@@ -75,14 +75,14 @@ impl KeySketch {
     /// Records a sampled call. `wait` is the age of the oldest call in its entity's queue.
     #[cold]
     pub(crate) fn sample(&self, key: &str, wait: Duration) {
-        self.add(truncated(key), self.sampler.draw(FULLY_SAMPLED), millis(wait));
+        self.add(truncated(key, NAME_BYTES_MAX), self.sampler.draw(FULLY_SAMPLED), millis(wait));
     }
 
     /// Records the wait at an entity that has refused a call. The sample may miss such a key on a busy node.
     #[cold]
     pub(crate) fn note_wait(&self, key: &str, wait: Duration) {
         if millis(wait) >= HOT_WAIT_MS {
-            self.add(truncated(key), 0, millis(wait));
+            self.add(truncated(key, NAME_BYTES_MAX), 0, millis(wait));
         }
     }
 
@@ -114,7 +114,8 @@ impl BusyKeys {
             return None;
         }
         let (sampler, counters) = Default::default();
-        let sketch = Arc::new(KeySketch { service: truncated(service).into(), sampler, counters });
+        let sketch =
+            Arc::new(KeySketch { service: truncated(service, NAME_BYTES_MAX).into(), sampler, counters });
         self.sketches.push(Arc::clone(&sketch));
         Some(sketch)
     }
@@ -198,20 +199,5 @@ impl BusyKeys {
 impl KeyRecord {
     const fn priority(&self) -> (bool, u64) {
         (self.hot_slots != 0, self.calls)
-    }
-}
-
-#[cfg(test)]
-impl BusyKeys {
-    /// The sizes of its allocations.
-    pub(super) fn allocations(&self) -> Vec<usize> {
-        let mut sizes = vec![self.records.capacity() * size_of::<KeyRecord>()];
-        sizes.extend(self.records.iter().flat_map(|record| [record.key.len(), record.service.len()]));
-        for sketch in &self.sketches {
-            let counters = sketch.counters.lock();
-            sizes.extend([size_of::<KeySketch>(), counters.capacity() * size_of::<KeyCounter>()]);
-            sizes.extend(counters.iter().map(|counter| counter.key.len()));
-        }
-        sizes
     }
 }

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use qmesh_discovery::{Change, NodeRecord, NodeState};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Reading, truncated};
+use super::{NAME_BYTES_MAX, Reading, truncated};
 use crate::{
     collections::VecMap,
     events::{self, EventLog, MeshEvent},
@@ -82,7 +82,7 @@ impl Marks {
         self.add_of(record, MarkKind::Died, &what, now_ms);
     }
 
-    /// The first record of a node has no services yet, so the mark is for those of its last incarnation.
+    /// The first record of a node has no services yet, so the mark uses the `services` of its last incarnation.
     fn add_restart(&mut self, record: &NodeRecord, mut services: Vec<u64>, now_ms: u64) {
         services.truncate(SERVICES_MAX);
         let seen = Seen::of(record, MarkKind::Restarted, "has restarted", now_ms);
@@ -93,7 +93,7 @@ impl Marks {
         self.add(Seen::of(record, kind, what, now_ms));
     }
 
-    /// Marks the services of `record` whose version differs from that of the instance that started before.
+    /// Marks each service of `record` whose version has changed since the previous instance started.
     fn add_rollouts(&mut self, record: &NodeRecord, since: u64, now_ms: u64) {
         for service in record.services.iter().filter(|service| !is_internal(service)) {
             let (name, version) = (hash(&service.name), hash(&service.version));
@@ -135,7 +135,7 @@ impl Marks {
             self.add(Seen {
                 at_ms: now_ms.saturating_sub(unix_ms.saturating_sub(happened.unix_ms)),
                 kind,
-                node: truncated(node).into(),
+                node: truncated(node, NAME_BYTES_MAX).into(),
                 id,
                 services: service.map(|service| [hash(service)].into()),
                 text: events::why(text).into(),
@@ -192,7 +192,7 @@ impl Seen {
         Self {
             at_ms,
             kind,
-            node: truncated(&record.name).into(),
+            node: truncated(&record.name, NAME_BYTES_MAX).into(),
             id: id_of(record),
             services: Some(services.collect()),
             text: events::why(format_args!("{} {what}", record.name)).into(),
@@ -213,13 +213,4 @@ fn id_of(record: &NodeRecord) -> u64 {
 
 fn hash(name: &str) -> u64 {
     xxh3_64(name.as_bytes())
-}
-
-#[cfg(test)]
-impl Marks {
-    /// The sizes of its allocations, with as many services and versions as it takes.
-    pub(super) fn allocations(&self) -> Vec<usize> {
-        let sizes = self.marks.iter().flat_map(|mark| [mark.node.len(), mark.text.len(), SERVICES_MAX * 8]);
-        sizes.chain([self.marks.capacity() * size_of::<Seen>(), VERSIONS_MAX * 24]).collect()
-    }
 }

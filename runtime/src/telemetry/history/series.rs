@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Reading, growth, sampler::Sampler, saturated, truncated};
+use super::{NAME_BYTES_MAX, Reading, growth, sampler::Sampler, saturated, truncated};
 use crate::{
     collections::VecMap,
     report::{
@@ -47,7 +47,7 @@ pub(crate) struct Series {
 
 #[derive(Debug, Default)]
 struct SeriesState {
-    /// The counts of the current slot, beside those of the sampler.
+    /// The failures of the current slot. The sampler counts its calls.
     failed: u64,
     refused: u64,
     has_fault: bool,
@@ -79,7 +79,11 @@ pub(crate) struct Sample {
 
 impl SeriesName {
     pub(super) fn new(side: Side, MethodName { service, method }: MethodName<'_>) -> Self {
-        Self { side, service: truncated(service).into(), method: truncated(method).into() }
+        Self {
+            side,
+            service: truncated(service, NAME_BYTES_MAX).into(),
+            method: truncated(method, NAME_BYTES_MAX).into(),
+        }
     }
 }
 
@@ -248,22 +252,5 @@ impl Drop for Sample {
     fn drop(&mut self) {
         let bucket = Latency::bucket(micros(self.since.elapsed()));
         Latency::add(&mut self.series.state.lock().latency, &[(bucket, self.weight)]);
-    }
-}
-
-#[cfg(test)]
-impl SeriesTable {
-    /// The sizes of its allocations.
-    pub(super) fn allocations(&self) -> Vec<usize> {
-        let mut sizes = vec![2 * self.series.len() * size_of::<(SeriesName, Arc<Series>)>()];
-        for (name, series) in self.series.iter() {
-            let SeriesState { latency, points, .. } = &*series.state.lock();
-            sizes.extend([name.service.len(), name.method.len(), size_of::<Series>()]);
-            sizes.extend([
-                latency.capacity() * size_of::<(u16, u64)>(),
-                points.capacity() * size_of::<Point>(),
-            ]);
-        }
-        sizes
     }
 }

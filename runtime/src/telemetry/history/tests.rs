@@ -1,6 +1,6 @@
 //! Tests of the precision and the memory of a history.
 
-use tokio::time::advance;
+use tokio::{runtime::Builder, time::advance};
 
 use super::*;
 use crate::{
@@ -72,10 +72,12 @@ async fn points_expire_after_an_hour_and_an_idle_node_wakes_once_per_slot() {
     assert!(history.known_series(Side::Served, MethodName { service: "s", method: "m" }).is_none());
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_flood_of_long_names_takes_less_than_six_mebibytes() {
-    let (history, events) = (History::new(0), EventLog::default());
-    let name = |number: u32| format!("{number:<2000}");
+fn name(number: u32) -> String {
+    format!("{number:<2000}")
+}
+
+/// Exceeds every limit of the history for more than an hour. The `events` happen at its end.
+async fn flood(history: &History, events: &EventLog) {
     let series =
         |number| history.series(Side::Called, MethodName { service: &name(number), method: &name(number) });
     let all: Vec<_> = (0..500).map(series).collect();
@@ -91,19 +93,32 @@ async fn a_flood_of_long_names_takes_less_than_six_mebibytes() {
         if slot % 20 == 0 {
             call_keys(slot..slot + 2);
         }
-        events.emit(MeshEvent::ServiceStopped { service: name(slot), why: name(slot) });
         advance(SLOT).await;
-        history.update((0..70).map(backlog).collect(), &events, 0);
+        history.update((0..70).map(backlog).collect(), &EventLog::default(), 0);
     }
+    history.update(Vec::new(), events, 0);
     call_keys(0..40);
     for bucket in 0..200 {
         let since = Instant::now() - Duration::from_micros(Latency::upper_us(bucket));
         all.iter().for_each(|series| drop(series.sample(since)));
     }
-    let State { series, backlogs, keys, marks, .. } = &*history.state.lock();
-    let sizes =
-        [series.allocations(), backlogs.allocations(), keys.allocations(), marks.allocations()].concat();
-    // An allocation has a header, an `Arc` has its counts, and both are rounded up.
-    let bytes: usize = sizes.iter().map(|size| size + 40).sum();
-    assert!((5 << 20..6 << 20).contains(&bytes), "{bytes}");
+}
+
+#[test]
+fn a_flood_of_long_names_takes_less_than_six_mebibytes() {
+    /// The allocator's header and rounding, for each allocation.
+    const OVERHEAD_BYTES: i64 = 24;
+    /// The services of dead nodes and the versions of rollouts, which need a directory and are not in the flood.
+    const DIRECTORY_BYTES: i64 = 128 * 1024;
+
+    let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let _context = runtime.enter();
+    let history = History::new(0);
+    let events = EventLog::default();
+    for number in 0..300 {
+        events.emit(MeshEvent::ServiceStopped { service: name(number), why: name(number) });
+    }
+    let allocated = allocation_counter::measure(|| runtime.block_on(flood(&history, &events)));
+    let bytes = allocated.bytes_current + allocated.count_current * OVERHEAD_BYTES + DIRECTORY_BYTES;
+    assert!((5 << 20..6 << 20).contains(&bytes), "{bytes}: {allocated:?}");
 }

@@ -6,7 +6,7 @@ use tracing::field::{Field, Visit};
 
 use crate::telemetry::{
     open_telemetry::{KeyValue, Value},
-    recorder::truncated,
+    text::truncated,
 };
 
 /// Maximum bytes in a message, and in the value of a field. The rest is cut off.

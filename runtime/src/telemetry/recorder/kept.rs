@@ -18,6 +18,7 @@ use crate::{
             Array, KeyValue, StringValue, Value,
             trace::{SpanId, SpanKind, TraceId},
         },
+        text::truncated,
     },
     time::duration::micros,
 };
@@ -177,10 +178,6 @@ impl RetainedSpan {
         let attribute = self.attributes.iter().find(|attribute| attribute.key.as_str() == key)?;
         Some(attribute.value.as_str().into_owned())
     }
-}
-
-pub(crate) fn truncated(text: &str, bytes_max: usize) -> &str {
-    text.get(..text.floor_char_boundary(bytes_max)).unwrap_or(text)
 }
 
 fn bytes(value: &Value) -> usize {
