@@ -218,9 +218,9 @@ impl Tasks {
 
     /// Reports a panic that the owner of the group has caught itself.
     #[cold]
-    pub(crate) fn report_panic(&self, payload: &(dyn Any + Send)) {
+    pub(crate) fn report_panic(&self, panic: &Panic) {
         if let Some(on_panic) = &self.on_panic {
-            on_panic(&Panic::of(payload));
+            on_panic(panic);
         }
     }
 

@@ -51,6 +51,7 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 #[cfg(feature = "opentelemetry")]
 use opentelemetry::{metrics::MeterProvider, trace::TracerProvider};
+use tokio::time::Instant;
 
 use by_name::ByNameMetrics;
 pub(crate) use client::{
@@ -251,6 +252,12 @@ impl Telemetry {
     /// Whether keys and the texts of errors are recorded. See [`Config::trace_causes`].
     pub(crate) const fn records_causes(&self) -> bool {
         !self.omits_causes
+    }
+
+    /// Whether a call that ran for this time is retained as a slow one.
+    #[inline]
+    pub(crate) fn is_slow(&self, since: Instant, until: Instant) -> bool {
+        self.recorder().is_some_and(|recorder| recorder.is_slow(until.saturating_duration_since(since)))
     }
 
     /// Reports the failure of a call whose trace was not retained.

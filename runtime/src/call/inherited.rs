@@ -98,7 +98,7 @@ struct HandlerState {
     uncaught: Uncaught,
     /// Whether the handler has added [notes](handler_notes) in this poll.
     has_new_notes: bool,
-    /// Whether the handler has waited, has notes or has not returned a value. Only then can its call be notable.
+    /// Whether the handler has waited, has notes or has not returned a value.
     may_be_notable: bool,
     /// Whether the call has spans on this node.
     is_recorded: bool,
@@ -202,11 +202,13 @@ pub(crate) struct Inherited {
     pub(crate) log_span: super::SharedLogSpan,
 }
 
-/// The end of a handler whose call has no spans.
-pub(crate) struct UnrecordedEnd<'a> {
+/// What telemetry learns about a finished handler without an [`Observer`].
+pub(crate) struct FinishedHandler<'a> {
     pub(crate) method: &'static Method,
     pub(crate) how: HandlerEnd,
     pub(crate) notes: Option<&'a HandlerNotes>,
+    /// Whether the call has spans on this node.
+    pub(crate) is_recorded: bool,
     /// The handler's [`late_trace`], if it has asked for one.
     pub(crate) trace: Option<u128>,
 }
@@ -317,30 +319,26 @@ impl Inherited {
         }
     }
 
-    /// Whether the call of a finished handler may have failed or been slow.
+    /// Whether a finished handler has waited, or may have failed.
     #[inline]
     pub(crate) const fn may_be_notable(&self) -> bool {
         self.current.may_be_notable
     }
 
-    /// The method and the notes of a finished handler whose call has failed.
-    pub(crate) fn failure(&self) -> Option<(&'static Method, Option<&HandlerNotes>)> {
-        let notes = self.notes.as_deref();
-        let has_failed = matches!(self.current.ended, HandlerEnd::ServiceError | HandlerEnd::Failed(_))
-            || notes.is_some_and(|notes| notes.is_error);
-        Some((self.current.handler.filter(|_| has_failed)?.method, notes))
-    }
-
-    /// How the handler has finished, unless its call has spans.
-    pub(crate) fn unrecorded_end(&self) -> Option<UnrecordedEnd<'_>> {
-        let handler = self.current.handler.filter(|_| !self.current.is_recorded)?;
+    /// How the handler has finished.
+    pub(crate) fn finished(&self) -> Option<FinishedHandler<'_>> {
         // A value is only recorded for an observer.
         let how = match self.current.ended {
             HandlerEnd::Dropped | HandlerEnd::Done => HandlerEnd::Answered,
             how => how,
         };
-        let (notes, trace) = (self.notes.as_deref(), self.current.late_trace());
-        Some(UnrecordedEnd { method: handler.method, how, notes, trace })
+        Some(FinishedHandler {
+            method: self.current.handler?.method,
+            how,
+            notes: self.notes.as_deref(),
+            is_recorded: self.current.is_recorded,
+            trace: self.current.late_trace(),
+        })
     }
 
     /// Runs one poll of the handler. The handler has finished if the poll is ready or panics.

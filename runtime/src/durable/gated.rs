@@ -147,7 +147,7 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
         };
         let GatedCall::Call { call, reply, .. } = call else { return };
         entity.gate.within(C::shared(state, cx, call)).await;
-        confirm(entity, reply.hold(&entity.gate));
+        confirm(entity, cx, reply.hold(&entity.gate));
     }
 
     async fn exclusive(state: &mut S, cx: &Context, mut call: Self::Call) {
@@ -173,12 +173,12 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
                 drop(call);
                 inherited::answered(result.as_ref().is_ok_and(|reply| status::is_value(reply.status)));
                 entity.service.status.update(|report| report.repeats += 1);
-                confirm(entity, reply.replay(result));
+                confirm(entity, cx, reply.replay(result));
             }
             Admission::Run(once) => {
                 let turn = Turn::begin(entity, None);
                 entity.gate.within(C::exclusive(state, cx, call)).await;
-                let mut reply = reply.hold(&entity.gate).map(|reply| traced(entity, reply));
+                let mut reply = reply.hold(&entity.gate).map(|reply| reply.traced(cx));
                 let result = reply.as_mut().and_then(HeldReply::result);
                 let once = once.filter(|_| !turn.is_rolled_back());
                 let stored =
@@ -229,16 +229,11 @@ async fn admit(
 }
 
 /// Releases a reply that changed nothing, once earlier turns are stored and the claim is confirmed.
-fn confirm(entity: &Arc<Entity>, reply: Option<HeldReply>) {
+fn confirm(entity: &Arc<Entity>, cx: &Context, reply: Option<HeldReply>) {
     if let Some(reply) = reply {
-        let reply = traced(entity, reply);
+        let reply = reply.traced(cx);
         entity.commit(entity.inner.lock(), Some(reply));
     }
-}
-
-fn traced(entity: &Entity, reply: HeldReply) -> HeldReply {
-    let node = &entity.service.node;
-    reply.traced(node.telemetry(), node.name())
 }
 
 fn refuse<C: Contract>(call: GatedCall<C>, failure: Failure) {

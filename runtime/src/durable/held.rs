@@ -16,9 +16,12 @@ use tokio::{
 
 use crate::{
     call::{Failure, Reason, inherited, output_gate::OutputGate},
-    service::{RawReply, Responder, Settled, SettledStream},
-    telemetry::{CommitSpan, Telemetry},
-    wire::items::{ItemFrames, Outgoing},
+    service::{self, RawReply, Responder, Settled, SettledStream},
+    telemetry::CommitSpan,
+    wire::{
+        frame::status,
+        items::{ItemFrames, Outgoing},
+    },
 };
 
 /// Maximum bytes of a stream's items that wait for a commit. After that, the sender waits too.
@@ -120,9 +123,11 @@ impl Drop for Interceptor {
 }
 
 impl HeldReply {
-    /// Starts the span of the wait, if the current handler is traced.
-    pub(super) fn traced(self, telemetry: &Telemetry, node: &str) -> Self {
-        Self { span: CommitSpan::begin(telemetry, node), ..self }
+    /// Starts the span of the wait. `cx` is the context of the current handler.
+    pub(super) fn traced(self, cx: &service::Context) -> Self {
+        let span =
+            inherited::handler().and_then(|handler| CommitSpan::begin(&cx.queued_call(handler.method)));
+        Self { span, ..self }
     }
 
     /// The result of a unary call.
@@ -140,7 +145,7 @@ impl HeldReply {
     /// Sends the reply, or the failure of its commit.
     pub(super) fn release(self, committed: Result<(), Failure>) {
         if let Some(span) = self.span {
-            span.end(committed.as_ref().err());
+            span.end(self.answer.is_value(), committed.as_ref().err());
         }
         match self.answer {
             Answer::Unary(caller, settled) => {
@@ -149,6 +154,19 @@ impl HeldReply {
             // Ignore a send error, since the caller may be gone.
             Answer::Stream(caller, settled) => {
                 drop(caller.send(Settled { result: committed.and(settled.result), ..settled }));
+            }
+        }
+    }
+}
+
+impl Answer {
+    fn is_value(&self) -> bool {
+        match self {
+            Self::Unary(_, settled) => {
+                settled.result.as_ref().is_ok_and(|reply| status::is_value(reply.status))
+            }
+            Self::Stream(_, settled) => {
+                settled.result.as_ref().is_ok_and(|reply| status::is_value(reply.status))
             }
         }
     }

@@ -183,7 +183,9 @@ fn part_label(span: &SpanInfo, parent: &SpanInfo) -> Option<String> {
         ("server", _) if is_same_call => "served",
         ("consumer", _) if is_same_call => "received",
         ("internal", names::QUEUE_SPAN | names::HANDLER_SPAN) if is_serving(parent) => &span.name,
-        ("internal", "commit") if is_serving(parent) || parent.name == names::HANDLER_SPAN => &span.name,
+        ("internal", names::COMMIT_SPAN) if is_serving(parent) || parent.name == names::HANDLER_SPAN => {
+            &span.name
+        }
         _ => return None,
     };
     Some(label.to_owned())

@@ -38,7 +38,7 @@ use crate::{
         },
     },
     supervisor::RestartOnDemand,
-    task::{self, Process},
+    task::{self, Panic, Process},
     time::duration::HumanDuration,
 };
 
@@ -107,7 +107,7 @@ impl Actor for ServiceActor {
             reject_queued_calls(&inbox, &core);
         }
         let service = created.unwrap_or_else(|payload| {
-            core.calls.report_panic(&*payload);
+            core.calls.report_panic(&Panic::of(&*payload));
             resume_unwind(payload)
         })?;
         let state = ServiceState::new(service, inbox, core, lifecycle, Mailbox::Actor(actor));

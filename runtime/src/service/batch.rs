@@ -84,11 +84,11 @@ impl Envelope {
     /// Returns the failure for a call that should not start because it is cancelled or expired. `now` is only
     /// called if the call has a deadline.
     #[inline]
-    pub(super) fn reason_to_skip(&self, now: impl FnOnce() -> Instant) -> Option<Failure> {
+    pub(super) fn reason_to_skip(&self, now: Instant) -> Option<Failure> {
         if self.conditions.is_cancelled() {
             return Some(skipped(Reason::Cancelled, "the caller cancelled the call while it was queued"));
         }
-        let is_late = self.conditions.deadline.is_some_and(|deadline| deadline <= now());
+        let is_late = self.conditions.deadline.is_some_and(|deadline| deadline <= now);
         is_late.then(|| skipped(Reason::DeadlineExceeded, "the deadline passed while the call was queued"))
     }
 

@@ -56,6 +56,9 @@ use crate::{
 pub struct Context {
     pub(crate) scope: Arc<CallScope>,
     conditions: Conditions,
+    pub(crate) queued_at: Instant,
+    /// When the handler has started. `None` for one-way sends and jobs.
+    pub(crate) started_at: Option<Instant>,
 }
 
 /// The properties of a call other than its arguments.
@@ -154,8 +157,8 @@ pub(super) struct EntityActivation {
 }
 
 impl Context {
-    pub(crate) const fn new(scope: Arc<CallScope>, conditions: Conditions) -> Self {
-        Self { scope, conditions }
+    pub(crate) const fn new(scope: Arc<CallScope>, queued_at: Instant) -> Self {
+        Self { scope, conditions: Conditions::one_way(Head::USUAL), queued_at, started_at: None }
     }
 
     /// Returns the authenticated caller: the peer at the other end of the session, this node itself, or a CLI
@@ -452,8 +455,14 @@ impl Context {
 
     /// Reuses the context for the next call of the same channel.
     #[inline]
-    pub(crate) fn renew(&mut self, conditions: Conditions) {
-        self.conditions = conditions;
+    pub(crate) fn renew(&mut self, conditions: Conditions, started_at: Option<Instant>) {
+        (self.conditions, self.started_at) = (conditions, started_at);
+    }
+
+    /// Describes the call for a late span.
+    pub(crate) fn queued_call<'a>(&'a self, method: &'a Method) -> QueuedCall<'a> {
+        let call = self.scope.queued_call(0, method, &self.head().trace, self.queued_at, None);
+        QueuedCall { key: self.head().labels.key(), ..call }
     }
 }
 

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Failure, Reason, inherited::Inherited},
+    call::{
+        Failure, Reason,
+        inherited::{FinishedHandler, Inherited},
+    },
     report::history::Side,
     service::ServiceCore,
     telemetry::{
@@ -33,9 +36,8 @@ impl ServiceCore {
         }
     }
 
-    /// Counts the call of a finished handler, if it has failed.
-    pub(super) fn count_end(&self, inherited: &Inherited) {
-        let Some((method, notes)) = inherited.failure() else { return };
+    /// Counts the call of a handler that has failed.
+    pub(super) fn count_failure(&self, FinishedHandler { method, notes, .. }: &FinishedHandler<'_>) {
         let number = self.methods.iter().position(|known| known.name == method.name);
         match number.and_then(|number| self.history.get(number)) {
             // Without notes, the node has not looked for a code.

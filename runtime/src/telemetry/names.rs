@@ -102,6 +102,8 @@ pub(crate) const SYSTEM: &str = "qmesh";
 pub(crate) const QUEUE_SPAN: &str = "queue";
 /// The span for a call's time in its handler.
 pub(crate) const HANDLER_SPAN: &str = "handler";
+/// The span for the time in which a durable entity's reply waits for its commit.
+pub(crate) const COMMIT_SPAN: &str = "commit";
 
 /// The result of a call, as classified for telemetry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -135,6 +135,12 @@ impl Recorder {
         }
     }
 
+    /// Whether a call that took this long is notable.
+    #[inline]
+    pub(crate) fn is_slow(&self, took: Duration) -> bool {
+        took >= self.slow
+    }
+
     /// Decides whether work without a caller, such as a reminder, starts a recorded trace.
     pub(crate) fn admits_trace(&self) -> bool {
         self.new_traces.take()
@@ -189,7 +195,7 @@ impl Recorder {
             let code = span.text(names::ERROR_CODE).unwrap_or_default();
             return Some(Class::new(&[&span.name, status.code(), &code], &span.detail));
         }
-        if span.is_root && span.took >= self.slow {
+        if span.is_root && self.is_slow(span.took) {
             // Calls that are far slower than the usual slow ones are a shape of their own.
             let shape = span.took.as_millis().max(1).ilog2().into();
             return Some(Class { shape, ..Class::new(&[&span.name, "slow"], "") });

@@ -13,7 +13,7 @@ use crate::{
     call::{
         Caller, Failure, LogSpan, Method, Reason, SharedLogSpan,
         handler_notes::{AttributeValue, HandlerNotes},
-        inherited::{HandlerEnd, Observer, Traced, UnrecordedEnd},
+        inherited::{FinishedHandler, HandlerEnd, Observer, Traced},
         key::CallKey,
     },
     telemetry::{
@@ -173,7 +173,7 @@ impl Observer for HandlerObserver {
     }
 
     fn ended(self: Box<Self>, ended: HandlerEnd, notes: Option<&HandlerNotes>) {
-        let status = status_of(ended, self.one_way, notes);
+        let status = Status::of_handler(ended, self.one_way, notes);
         let ended_at = self.answered.unwrap_or_else(Instant::now);
         if let Some((since, metrics, method)) = &self.measured {
             metrics.record_duration(*method, status, ended_at.saturating_duration_since(*since));
@@ -208,29 +208,36 @@ impl<'a> Noted<'a> {
     }
 }
 
-fn status_of(ended: HandlerEnd, is_one_way: bool, notes: Option<&HandlerNotes>) -> Status {
-    match ended {
-        HandlerEnd::Failed(reason) => Status::Failed(reason),
-        HandlerEnd::ServiceError => Status::ServiceError,
-        _ if notes.is_some_and(|notes| notes.is_error) => Status::ServiceError,
-        HandlerEnd::Answered => Status::Ok,
-        HandlerEnd::Done if is_one_way => Status::Ok,
-        // The handler never replied, so the call counts as cancelled.
-        HandlerEnd::Done | HandlerEnd::Dropped => Status::Failed(Reason::Cancelled),
+// === impl Status ===
+
+impl Status {
+    /// The status of a call whose handler has ended.
+    pub(crate) fn of_handler(ended: HandlerEnd, is_one_way: bool, notes: Option<&HandlerNotes>) -> Self {
+        match ended {
+            HandlerEnd::Failed(reason) => Self::Failed(reason),
+            HandlerEnd::ServiceError => Self::ServiceError,
+            _ if notes.is_some_and(|notes| notes.is_error) => Self::ServiceError,
+            HandlerEnd::Answered => Self::Ok,
+            HandlerEnd::Done if is_one_way => Self::Ok,
+            // The handler never replied, so the call counts as cancelled.
+            HandlerEnd::Done | HandlerEnd::Dropped => Self::Failed(Reason::Cancelled),
+        }
     }
 }
 
 // === impl QueuedCall ===
 
 impl QueuedCall<'_> {
-    /// Records a late span for a call that has none, if it has failed or was slow.
-    pub(crate) fn ended_unrecorded(&self, end: &UnrecordedEnd<'_>) {
+    /// Records a late span for a failed or slow call, whose handler has started at `started_at`.
+    pub(crate) fn store_late(
+        &self,
+        handler: &FinishedHandler<'_>,
+        status: Status,
+        started_at: Option<Instant>,
+    ) {
         let (sink, (_, method)) = (&self.service.sink, self.method);
-        let status = status_of(end.how, method.one_way, end.notes);
-        let Some(recorder) = sink.recorder().filter(|it| it.is_notable(status, self.queued_at)) else {
-            return;
-        };
-        let Noted { code, cause, attributes } = Noted::new(status, end.notes, sink.records_causes());
+        let Some(recorder) = sink.recorder() else { return };
+        let Noted { code, cause, attributes } = Noted::new(status, handler.notes, sink.records_causes());
         let call = LateCall {
             method: MethodName { service: &self.service.service, method: method.name },
             kind: CallShape::of(method).kind(true),
@@ -238,20 +245,23 @@ impl QueuedCall<'_> {
             status,
             code,
             detail: cause,
-            trace: end.trace,
+            trace: handler.trace,
         };
-        recorder.store_late(&call, &|all| {
+        let stored = recorder.store_late(&call, &|all| {
             all.push(KeyValue::new(names::PEER, self.caller.name().to_owned()));
-            all.extend(self.key().map(|key| KeyValue::new(names::KEY, key.to_owned())));
+            all.extend(self.key().map(|key| KeyValue::new(names::KEY, key.to_string())));
             for (name, value) in attributes {
                 all.push(KeyValue::new(*name, value_of(value)));
             }
         });
+        if let Some((parent, started_at)) = stored.zip(started_at) {
+            recorder.store_late_wait(parent, names::QUEUE_SPAN, self.queued_at..started_at);
+        }
     }
 
     /// The call's key, if spans may have it.
-    fn key(&self) -> Option<&str> {
-        self.key.filter(|_| self.service.sink.records_causes()).map(|key| &**key.text())
+    pub(super) fn key(&self) -> Option<&Arc<str>> {
+        self.key.filter(|_| self.service.sink.records_causes()).map(CallKey::text)
     }
 
     /// Records that the call will not run.
@@ -294,7 +304,7 @@ impl QueuedCall<'_> {
             is_served: true,
             since: Some(self.queued_at),
             peer: Some(self.caller.name()),
-            key: self.key(),
+            key: self.key().map(|key| &**key),
             failure,
         });
     }
@@ -338,7 +348,7 @@ impl QueuedCall<'_> {
             server.set(names::GUEST, guest.to_string());
         }
         if let Some(key) = self.key() {
-            server.set(names::KEY, key.to_owned());
+            server.set(names::KEY, key.to_string());
         }
         Ok(ServerSpan { tracer, span: server })
     }

@@ -1,9 +1,13 @@
 //! Failed and slow calls are retained with their causes, at any rate of calls.
 
+use std::time::Duration;
+
 use futures_util::{FutureExt as _, future::join_all};
 use qmesh::{
     Code, Config, Context, Decision, Node, Rules, ServiceClient as _, SpanInfo, Status, TraceFilter,
     diagnostics::{TraceInfo, TraceRow, Waterfall},
+    prelude::{Describe, Deserialize, Serialize},
+    testing::MemoryStore,
 };
 use qmesh_tests::{
     EXPECTED_PANIC, TestMesh, expect_panics, millis, secs,
@@ -24,6 +28,7 @@ trait Ledger {
     async fn book(&mut self, cx: &Context, what: String) -> Result<(), Status>;
 }
 
+#[derive(Serialize, Deserialize, Describe)]
 struct Shop;
 
 impl Till for Shop {
@@ -41,6 +46,7 @@ impl Ledger for Shop {
         match what.as_str() {
             "" => {}
             "slow" => sleep(millis(150)).await,
+            "block" => std::thread::sleep(millis(120)),
             "panic" => panic!("{EXPECTED_PANIC}"),
             "declared" => {
                 cx.trace_attribute("shop.register", 7);
@@ -116,6 +122,63 @@ fn use_up_the_rate_of_traces(node: &Node) {
     for _ in 0..2 * Config::default().kept_traces_per_second {
         drop(async { client.sell(0).await }.now_or_never());
     }
+}
+
+/// The names of the spans of each slow call with this key.
+fn slow_calls(nodes: &[Node], key: &str) -> Vec<Vec<String>> {
+    let slow = search(nodes, |filter| (filter.min_ms, filter.key) = (100, Some(key.to_owned())));
+    let names =
+        |call: &TraceInfo| waterfall(nodes, &call.trace).rows.into_iter().map(|row| row.span.name).collect();
+    slow.iter().map(names).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unsampled_call_that_is_slow_in_its_queue_or_its_commit_is_found() {
+    let (mesh, store) = (TestMesh::new(), MemoryStore::new());
+    let nodes = start(&mesh, |_| {}).await;
+    let ledger = nodes[2].client::<LedgerClient>().by_key("ada");
+    ledger.book(String::new()).await.unwrap();
+    use_up_the_rate_of_traces(&nodes[2]);
+    let before = slow_calls(&nodes[..1], "ada").len();
+    let (first, second) = tokio::join!(biased; ledger.book("slow".to_owned()), ledger.book(String::new()));
+    first.and(second).unwrap();
+    let slow = slow_calls(&nodes[..1], "ada");
+    assert_eq!(slow.len(), before + 2, "{slow:?}");
+    assert!(slow.iter().any(|spans| spans == &["tests.Ledger/book", "queue"]), "{slow:?}");
+    TestMesh::shut_down(nodes).await;
+
+    let mesh = TestMesh::new();
+    let durable = LedgerServer::per_key(|_| Shop).durable(store.clone());
+    let nodes = [mesh.node("node-0").serve(durable).start().await.unwrap()];
+    let ledger = nodes[0].client::<LedgerClient>();
+    for (key, what) in [("bob", ""), ("cy", "slow")] {
+        store.set_latency(Duration::ZERO);
+        ledger.by_key(key).book(String::new()).await.unwrap();
+        let before = slow_calls(&nodes, key).len();
+        store.set_latency(millis(150));
+        use_up_the_rate_of_traces(&nodes[0]);
+        ledger.by_key(key).book(what.to_owned()).await.unwrap();
+        let slow = slow_calls(&nodes, key);
+        assert_eq!(slow.len(), before + 1, "{slow:?}");
+        assert!(slow.iter().any(|spans| spans == &["tests.Ledger/book", "commit"]), "{slow:?}");
+    }
+    TestMesh::shut_down(nodes).await;
+}
+
+#[tokio::test]
+async fn an_unsampled_call_that_blocks_its_thread_is_found() {
+    let (mesh, mut config) = (TestMesh::new(), Config::default());
+    // On the real clock, the default rate would allow the next trace within 20 ms.
+    config.kept_traces_per_second = 1;
+    let node =
+        mesh.node("node-0").config(config).serve(LedgerServer::per_key(|_| Shop)).start().await.unwrap();
+    let ledger = node.client::<LedgerClient>().by_key("ada");
+    ledger.book(String::new()).await.unwrap();
+    use_up_the_rate_of_traces(&node);
+    let before = slow_calls(std::slice::from_ref(&node), "ada").len();
+    ledger.book("block".to_owned()).await.unwrap();
+    assert_eq!(slow_calls(std::slice::from_ref(&node), "ada").len(), before + 1);
+    node.shutdown().await;
 }
 
 /// Makes `calls` calls, 100 at a time, of which ten fail and ten are slow.

@@ -16,12 +16,11 @@ use crate::{
         inherited::{self, Allowance, Inherited},
     },
     service::{
-        Conditions, Context, Serve,
+        Context, Serve,
         actor::{guards::StartedOneWays, polling::poll_handler, taken_batch::TakenBatch},
         context::BlockingGuard,
         load::running::RunningCall,
     },
-    wire::head::Head,
 };
 
 /// The progress of a turn. It holds the batch and the count of one-way sends, because both must be
@@ -77,12 +76,13 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
     service: &mut S,
     taken: &mut TakenBatch,
 ) -> Result<(), ActorProcessingErr> {
-    let (scope, queued_at) = (Arc::clone(&taken.batch.scope), taken.batch.queued_at);
-    let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
+    let scope = Arc::clone(&taken.batch.scope);
+    let mut context = Context::new(Arc::clone(&scope), taken.batch.queued_at);
     let mut one_way = StartedOneWays::new(&scope);
     // The deadline, retry budget and trace that a handler's nested calls inherit.
     let mut inherited = Inherited::new(None, Allowance::USUAL);
-    while let Some(method) = taken.next_method(true) {
+    let mut ended_at = None;
+    while let Some(method) = taken.next_method(true, ended_at) {
         let number = taken.enter_next(&mut context, &mut inherited);
         let is_one_way = method.one_way;
         let can_share_context =
@@ -112,10 +112,10 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
                 context.core().count_sends(number, later_sends);
             }
         });
-        let result = poll_fn(|cx| poll_handler(run.as_mut(), cx, &mut inherited, context, &queued_at)).await;
+        let result = poll_fn(|cx| poll_handler(run.as_mut(), cx, &mut inherited, context)).await;
         // After a panic, still signal a change to watchers, because the handler may have saved changes
         // first.
-        result.inspect_err(|_panic| scope.core.changes.record_before_loss())?;
+        ended_at = result.inspect_err(|_panic| scope.core.changes.record_before_loss())?;
         inherited.end();
         if context.is_cancelled() {
             scope.core.host.counters().ran_cancelled.increment();

@@ -33,8 +33,9 @@ pub(super) fn poll_caught<'a, T>(
 
 #[cold]
 fn report(payload: &(dyn Any + Send), tasks: &Tasks) {
-    handler_notes::add_cause(None, Panic::of(payload).to_string());
-    tasks.report_panic(payload);
+    let panic = Panic::of(payload);
+    handler_notes::add_cause(None, panic.to_string());
+    tasks.report_panic(&panic);
 }
 
 #[cold]

@@ -1,4 +1,4 @@
-//! Polls the handler of a call, and reports its end to telemetry if that is worth a trace.
+//! Polls the handler of a call, and reports to telemetry if the call has failed or was slow.
 
 use std::{
     pin::Pin,
@@ -11,30 +11,40 @@ use tokio::time::Instant;
 use crate::{
     call::inherited::Inherited,
     service::{Context, actor::panic::poll_caught},
+    telemetry::Status,
 };
 
-/// Polls a handler whose call has arrived at `queued_at`. An error means that it has panicked.
+/// Polls a handler. An error means that it has panicked.
+///
+/// A call with a reply ends with a clock read, whose result is returned so that the next call needs none. One-way
+/// sends have no clock reads, so they only count as slow if their handler has waited.
 #[inline]
 pub(super) fn poll_handler(
     handler: Pin<&mut impl Future<Output = ()>>,
     cx: &mut task::Context<'_>,
     inherited: &mut Inherited,
     context: &Context,
-    queued_at: &Instant,
-) -> Poll<Result<(), ActorProcessingErr>> {
-    let polled = inherited.poll(|| poll_caught(handler, cx, || &context.core().calls));
-    if polled.is_ready() && inherited.may_be_notable() {
-        report_unrecorded(inherited, context, *queued_at);
+) -> Poll<Result<Option<Instant>, ActorProcessingErr>> {
+    let result = task::ready!(inherited.poll(|| poll_caught(handler, cx, || &context.core().calls)));
+    let ended_at = context.started_at.map(|_| Instant::now());
+    let is_slow = |ended_at| context.core().telemetry.sink.is_slow(context.queued_at, ended_at);
+    if inherited.may_be_notable() || ended_at.is_some_and(is_slow) {
+        report_end(inherited, context, ended_at);
     }
-    polled
+    Poll::Ready(result.map(|()| ended_at))
 }
 
+/// Counts a failure in the history, and gives a failed or slow call without spans a late one.
 #[inline(never)]
-fn report_unrecorded(inherited: &Inherited, context: &Context, queued_at: Instant) {
-    context.core().count_end(inherited);
-    if let Some(end) = inherited.unrecorded_end() {
-        let mut call = context.scope.queued_call(0, end.method, &context.head().trace, queued_at, None);
-        call.key = context.head().labels.key();
-        call.ended_unrecorded(&end);
+fn report_end(inherited: &Inherited, context: &Context, ended_at: Option<Instant>) {
+    let Some(handler) = inherited.finished() else { return };
+    let status = Status::of_handler(handler.how, handler.method.one_way, handler.notes);
+    if status != Status::Ok {
+        context.core().count_failure(&handler);
+    }
+    let is_slow =
+        || context.core().telemetry.sink.is_slow(context.queued_at, ended_at.unwrap_or_else(Instant::now));
+    if !handler.is_recorded && (status != Status::Ok || is_slow()) {
+        context.queued_call(handler.method).store_late(&handler, status, context.started_at);
     }
 }

@@ -27,7 +27,7 @@ use crate::{
         waiter::{EntityWork, Waiter},
     },
     service::{
-        Batch, CallScope, Conditions, Context, Envelope, Inbox, Mailbox, ServiceCore,
+        Batch, CallScope, Context, Envelope, Inbox, Mailbox, ServiceCore,
         actor::{
             guards::{RunState, SharedStateGuard},
             handlers::AnyState,
@@ -41,7 +41,6 @@ use crate::{
         lifecycle::Job,
         revision::StateLoss,
     },
-    wire::head::Head,
 };
 
 /// A service's state, and the resources needed to run calls on it.
@@ -262,7 +261,7 @@ impl CallRunner {
         let (caller, core) = (self.core.host.as_caller(), Arc::clone(&self.core));
         // A job runs as this node itself, not on behalf of a CLI client (`guest`).
         let scope = CallScope { caller, guest: None, core, replies: None };
-        let context = Context::new(Arc::new(scope), Conditions::one_way(Head::USUAL));
+        let context = Context::new(Arc::new(scope), Instant::now());
         let _blocking = self.core.block(name, true);
         let service = exclusive_state(&mut self.service);
         // Call the job inside the future, so that a panic is also caught if a closure does work before it

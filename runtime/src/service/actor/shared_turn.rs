@@ -19,7 +19,7 @@ use tokio_util::sync::ReusableBoxFuture;
 use crate::{
     call::inherited::{Allowance, Inherited},
     service::{
-        Conditions, Context, Mailbox, Serve, ServiceCore,
+        Context, Mailbox, Serve, ServiceCore,
         actor::{
             ServiceMessage,
             guards::{SharedStateGuard, StartedOneWays},
@@ -31,7 +31,6 @@ use crate::{
         load::running::RunningCall,
     },
     task,
-    wire::head::Head,
 };
 
 /// How long a `&self` handler may run past its deadline. Callers check their deadlines periodically. The
@@ -60,10 +59,10 @@ pub(super) fn run<C: Serve<S>, S>(
         // uses.
         let held = &held;
         let (service, run_state) = (typed(held.state()), &held.run_state);
-        let (scope, queued_at) = (Arc::clone(&taken.batch.scope), taken.batch.queued_at);
+        let scope = Arc::clone(&taken.batch.scope);
         // Declare the call's inbox slot here so that it is released last, after the handler is dropped.
         let mut slot;
-        let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
+        let mut context = Context::new(Arc::clone(&scope), taken.batch.queued_at);
         let mut one_way = StartedOneWays::new(&scope);
         let finish_call = |is_state_intact: bool, context: &Context, one_way: &mut StartedOneWays<'_>| {
             if is_state_intact {
@@ -78,21 +77,21 @@ pub(super) fn run<C: Serve<S>, S>(
             }
             is_state_intact
         };
-        let mut is_state_intact = true;
+        let (mut is_state_intact, mut ended_at) = (true, None);
         // The deadline, retry budget and trace that a handler's nested calls inherit.
         let mut inherited = Inherited::new(None, Allowance::USUAL);
-        while is_state_intact && let Some(method) = taken.next_method(false) {
+        while is_state_intact && let Some(method) = taken.next_method(false, ended_at) {
             one_way.started += u64::from(method.one_way);
             taken.enter_next(&mut context, &mut inherited);
             let mut handler = pin!(C::shared(service, &context, taken.take_entered().into_typed::<C>()));
             let mut poll = |cx: &mut TaskContext<'_>| {
-                poll_handler(handler.as_mut(), cx, &mut inherited, &context, &queued_at)
-                    .map(|result| result.is_ok())
+                poll_handler(handler.as_mut(), cx, &mut inherited, &context).map(Result::ok)
             };
             let first = poll(&mut TaskContext::from_waker(Waker::noop()));
-            if let Poll::Ready(has_returned) = first {
+            if let Poll::Ready(returned) = first {
                 inherited.end();
-                is_state_intact = finish_call(has_returned, &context, &mut one_way);
+                is_state_intact = finish_call(returned.is_some(), &context, &mut one_way);
+                ended_at = returned.flatten();
                 continue;
             }
             one_way.report_handled();
@@ -104,7 +103,7 @@ pub(super) fn run<C: Serve<S>, S>(
             pending_once().await;
             return tokio::select! {
                 biased;
-                has_returned = poll_fn(poll) => finish_call(has_returned, &context, &mut one_way),
+                returned = poll_fn(poll) => finish_call(returned.is_some(), &context, &mut one_way),
                 // The caller abandoned the call, so the handler is dropped.
                 () = wait_until_abandoned(&context, parkable) => true,
             };

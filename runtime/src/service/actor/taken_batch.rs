@@ -27,6 +27,8 @@ pub(super) struct TakenBatch {
     pub(super) is_split: bool,
     /// The method of the call that started last.
     pub(super) last_method: usize,
+    /// When that call started, unless it is a one-way send.
+    started_at: Option<Instant>,
 }
 
 impl TakenBatch {
@@ -39,6 +41,7 @@ impl TakenBatch {
             is_unstarted: true,
             is_split: false,
             last_method: 0,
+            started_at: None,
         }
     }
 
@@ -99,9 +102,14 @@ impl TakenBatch {
 
     /// Returns the method of the next runnable call. Returns `None` if that method's receiver (`&mut self` or
     /// `&self`) does not match `is_exclusive`, or if the call does not hold its key yet. Rejects and skips
-    /// calls that are cancelled or expired, or whose caller has too many unread responses.
+    /// calls that are cancelled or expired, or whose caller has too many unread responses. `now` is the time, if
+    /// the previous handler has just read it.
     #[inline]
-    pub(super) fn next_method(&mut self, is_exclusive: bool) -> Option<&'static Method> {
+    pub(super) fn next_method(
+        &mut self,
+        is_exclusive: bool,
+        now: Option<Instant>,
+    ) -> Option<&'static Method> {
         loop {
             self.next_call()?;
             let next = self.batch.calls.front()?;
@@ -114,9 +122,9 @@ impl TakenBatch {
             }
             self.slots_to_release += 1;
             // The first call starts when the batch is dequeued, so it needs no clock read.
-            let known_time = std::mem::take(&mut self.is_unstarted).then_some(self.taken_at);
-            let skip = if method.one_way { None } else { self.reason_to_skip(next, known_time) };
-            match skip {
+            let known_time = std::mem::take(&mut self.is_unstarted).then_some(self.taken_at).or(now);
+            self.started_at = (!method.one_way).then(|| known_time.unwrap_or_else(Instant::now));
+            match self.started_at.and_then(|now| self.reason_to_skip(next, now)) {
                 None => return Some(method),
                 Some(failure) => self.refuse_next(failure),
             }
@@ -130,7 +138,10 @@ impl TakenBatch {
     pub(super) fn enter_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> usize {
         self.batch.begin(self.batch.calls.front().expect("there is a next call"), inherited);
         let next = self.batch.calls.front_mut().expect("there is a next call");
-        context.renew(std::mem::replace(&mut next.conditions, Conditions::one_way(Head::USUAL)));
+        context.renew(
+            std::mem::replace(&mut next.conditions, Conditions::one_way(Head::USUAL)),
+            self.started_at,
+        );
         self.last_method = next.method_number();
         self.last_method
     }
@@ -190,8 +201,8 @@ impl TakenBatch {
 
     /// Returns the failure for a queued call that should not start, or `None` if it should.
     #[inline]
-    fn reason_to_skip(&self, call: &Envelope, known_time: Option<Instant>) -> Option<Failure> {
-        call.reason_to_skip(|| known_time.unwrap_or_else(Instant::now))
+    fn reason_to_skip(&self, call: &Envelope, now: Instant) -> Option<Failure> {
+        call.reason_to_skip(now)
             .or_else(|| self.batch.scope.unread().filter(|unread| unread.is_full()).map(Unread::call_refused))
             .or_else(|| if self.inbox.may_shed_at_start() { self.overload(call) } else { None })
     }

@@ -27,7 +27,7 @@ use crate::{
             passivations::STOPPING_HOOK_TIMEOUT,
         },
     },
-    task,
+    task::{self, Panic},
     time::duration::HumanDuration,
 };
 
@@ -261,7 +261,7 @@ impl Activation {
     fn create_state(self: &Arc<Self>) -> Result<ServiceState, ActorProcessingErr> {
         let EntityDefinition { factory, lifecycle } = &*self.definition;
         let service_state = catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|payload| {
-            self.core.calls.report_panic(&*payload);
+            self.core.calls.report_panic(&Panic::of(&*payload));
             panicked()
         })??;
         let (inbox, core) = (Arc::clone(&self.inbox), Arc::clone(&self.core));

@@ -10,7 +10,7 @@ use crate::{
 impl Inbox {
     /// Rejects the queued calls that are cancelled or past their deadline.
     pub(crate) fn refuse_abandoned(&self, now: Instant) {
-        self.refuse_where(|call, _| call.reason_to_skip(|| now));
+        self.refuse_where(|call, _| call.reason_to_skip(now));
     }
 
     /// Rejects the queued calls for which `refusal` returns a failure. `refusal` also gets the time at which

@@ -1,6 +1,10 @@
 //! Spans for failed and slow calls that were not recorded from their start.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::{
+    ops::Range,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use tokio::time::Instant;
 
@@ -29,6 +33,8 @@ const LATE_CLASS_PERIOD_MS: u64 = 10;
 const LATE_RARE_SPANS_PER_SECOND: u32 = 1000;
 /// How many classes that limit tells apart. A collision lets a span pass.
 const LATE_CLASS_SLOTS: usize = 64;
+/// A shorter wait gets no span of its own below a late span.
+const LATE_WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// A call that has ended without spans.
 pub(crate) struct LateCall<'a> {
@@ -70,17 +76,26 @@ pub(super) struct LateLimit {
 impl Recorder {
     /// Whether a call with this status and start deserves a [late span](Self::store_late).
     pub(crate) fn is_notable(&self, status: Status, since: Instant) -> bool {
-        status != Status::Ok || since.elapsed() >= self.slow
+        status != Status::Ok || self.is_slow(since.elapsed())
     }
 
-    /// Stores the span of a notable call, subject to a rate limit. `describe` adds its attributes.
+    /// Stores the span of a notable call, subject to a rate limit. `describe` adds its attributes. Returns the
+    /// span's position, also if it was stored before.
     #[cold]
-    pub(crate) fn store_late(&self, call: &LateCall<'_>, describe: &dyn Fn(&mut Vec<KeyValue>)) {
+    pub(crate) fn store_late(
+        &self,
+        call: &LateCall<'_>,
+        describe: &dyn Fn(&mut Vec<KeyValue>),
+    ) -> Option<TracePosition> {
+        let own = call.trace.map(TracePosition::late);
+        if own.is_some_and(|own| self.has_span(own)) {
+            return own;
+        }
         let MethodName { service, method } = call.method;
         let detail = truncated(call.detail, TEXT_BYTES_MAX);
         let class = || Class::new(&[service, method, call.status.code(), call.code.unwrap_or("")], detail);
         if !self.late_limit.passes(&class) {
-            return;
+            return None;
         }
         let mut attributes = vec![KeyValue::new(names::ALONE, true)];
         attributes.extend(call.code.map(|code| KeyValue::new(names::ERROR_CODE, code.to_owned())));
@@ -88,7 +103,6 @@ impl Recorder {
         let is_nested = || matches!(call.kind, SpanKind::Client | SpanKind::Producer);
         let calling_handler =
             if is_nested() { inherited::late_trace().map(TracePosition::late) } else { None };
-        let own = call.trace.map(TracePosition::late);
         let since = Moment::of(call.since);
         let span = RetainedSpan {
             id: own.map_or_else(|| self.new_span(), |own| own.span),
@@ -104,9 +118,40 @@ impl Recorder {
             attributes,
         };
         let trace = own.or(calling_handler).map_or_else(|| new_trace(&self.ids), |position| position.trace);
-        let class = self.class_of(&span);
+        let (position, class) =
+            (TracePosition { trace, span: span.id, is_local: true }, self.class_of(&span));
         // No peer has a part of this trace.
         self.store.lock().add(trace, Some(span.bounded()), class);
+        Some(position)
+    }
+
+    /// Stores a wait of the call at `parent`, such as its time in the queue.
+    pub(crate) fn store_late_wait(&self, parent: TracePosition, name: &'static str, wait: Range<Instant>) {
+        let took = wait.end.saturating_duration_since(wait.start);
+        if took < LATE_WAIT_MIN {
+            return;
+        }
+        let span = RetainedSpan {
+            id: self.new_span(),
+            parent: parent.span,
+            name: name.into(),
+            kind: SpanKind::Internal,
+            is_root: false,
+            is_event: false,
+            since: Moment::of(wait.start),
+            took,
+            status: None,
+            detail: String::new(),
+            attributes: Vec::new(),
+        };
+        self.store.lock().add(parent.trace, Some(span), None);
+    }
+
+    fn has_span(&self, position: TracePosition) -> bool {
+        let store = self.store.lock();
+        store
+            .get(position.trace)
+            .is_some_and(|stored| stored.spans.iter().any(|span| span.id == position.span))
     }
 
     /// Stores the late span of a call that the mesh has failed.
