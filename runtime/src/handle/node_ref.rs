@@ -30,7 +30,7 @@ use crate::{
             authorize::{self, Decision},
         },
     },
-    telemetry::{MessageOperation, MessageSpan, RetentionDecision, Trace, TraceParent},
+    telemetry::{MessageOperation, MessageSpan, Trace, TraceParent},
     time::ClockWatch,
     wire::messages::OpenMethod,
 };
@@ -355,14 +355,6 @@ impl NodeRef {
     #[must_use]
     pub fn message_span(&self, operation: MessageOperation<'_>) -> Option<MessageSpan> {
         operation.begin(self.0.telemetry(), self.name())
-    }
-
-    /// Decides whether a message that is sent now [starts a trace](MessageOperation::starts_trace). As for a call,
-    /// that is so outside handlers, and within [`kept_traces_per_second`](crate::Config::kept_traces_per_second).
-    #[must_use]
-    #[inline]
-    pub fn admits_trace(&self) -> bool {
-        self.0.telemetry().retention() == RetentionDecision::StartsTrace
     }
 
     /// Reports the end of an operation without a [recorded](MessageSpan::is_recorded) span. If it has an `error`

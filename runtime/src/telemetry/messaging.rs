@@ -1,7 +1,6 @@
 //! Spans for queued messages, following OpenTelemetry's messaging conventions.
 //!
-//! A send starts a trace within the rate of retained traces. Any other span only continues a trace, except for the
-//! late span of a consumer that has failed or was slow.
+//! These spans only continue existing traces, except for the late span of a consumer that has failed or was slow.
 
 use std::fmt::Display;
 
@@ -48,7 +47,6 @@ pub struct MessageOperation<'a> {
     id: Option<&'a str>,
     /// The creation context: the trace context that the message carries from its producer.
     created: TraceParent,
-    starts_trace: bool,
 }
 
 /// The span of a [`MessageOperation`], or of [other work](crate::NodeRef::span). It ends when it is dropped. If the
@@ -66,7 +64,7 @@ pub struct MessageSpan {
 impl<'a> MessageOperation<'a> {
     /// Creates an operation with a name such as `publish` or `ack`, on a message of this queue or topic.
     pub fn new(kind: OperationType, name: &'static str, destination: &'a str) -> Self {
-        Self { kind, name, destination, id: None, created: TraceParent::default(), starts_trace: false }
+        Self { kind, name, destination, id: None, created: TraceParent::default() }
     }
 
     /// Sets the id of the message.
@@ -80,18 +78,10 @@ impl<'a> MessageOperation<'a> {
         Self { created, ..self }
     }
 
-    /// Lets a send outside any trace start one. Pass the result of
-    /// [`NodeRef::admits_trace`](crate::NodeRef::admits_trace).
-    pub const fn starts_trace(mut self, starts_trace: bool) -> Self {
-        self.starts_trace = starts_trace;
-        self
-    }
-
-    /// Starts the span, if there is a trace to continue or to start.
+    /// Starts the span, if there is a trace to continue.
     pub(crate) fn begin(self, telemetry: &Telemetry, node: &str) -> Option<MessageSpan> {
-        let has_trace = || self.starts_trace || !TraceParent::resumable().is_none();
         let (parent, links) = match self.kind {
-            OperationType::Send | OperationType::Settle if !has_trace() => return None,
+            OperationType::Send | OperationType::Settle if TraceParent::resumable().is_none() => return None,
             OperationType::Send | OperationType::Settle => {
                 (Context::current(), [self.created.clone().into_span(), None])
             }
@@ -107,9 +97,7 @@ impl<'a> MessageOperation<'a> {
             links: links.into_iter().flatten().collect(),
             since: Moment::now(),
         };
-        let retention =
-            if self.starts_trace { RetentionDecision::StartsTrace } else { RetentionDecision::Inherits };
-        let mut span = start_below(telemetry, parent, retention, new);
+        let mut span = start_below(telemetry, parent, RetentionDecision::Inherits, new);
         for attribute in self.attributes() {
             span.set_attribute(attribute);
         }

@@ -87,8 +87,7 @@ impl Mailboxes {
     /// Sends a message, retrying for up to ten seconds while the outcome is unknown.
     ///
     /// Concurrent sends to one mailbox from this client and its clones are batched, except inside a handler.
-    /// A batched call has its own trace. The message gets the [headers](qmesh::trace::TraceParent::headers) of the
-    /// current trace, or of one that it [starts](NodeRef::admits_trace).
+    /// A batched call has its own trace. Within a trace, the message gets its [headers](qmesh::trace::TraceParent::headers).
     ///
     /// # Errors
     /// [`MailboxError::outcome`] reports whether the message may have been stored. It is always safe to

@@ -7,16 +7,14 @@ use qmesh::{
 
 use crate::mailbox::{Envelope, MailboxError, Message};
 
-/// Starts the span of a send, if the current code runs in a trace or the node admits a new one. The span is written
-/// to the message's headers as its *creation context* (OpenTelemetry's term), unless the message already has a
-/// context, is signed, or has no space for the headers.
+/// Starts the span of a send, if the current code runs in a trace. The span is written to the message's
+/// headers as its *creation context* (OpenTelemetry's term), unless the message already has a context, is
+/// signed, or has no space for the headers.
 pub(super) fn begin_send(node: &NodeRef, message: &mut Message) -> Option<Box<MessageSpan>> {
-    let starts_trace = TraceParent::resumable().is_none();
-    if starts_trace && !(node.admits_trace() && can_add_context(message)) {
+    if TraceParent::resumable().is_none() {
         return None;
     }
-    let operation =
-        MessageOperation::new(OperationType::Send, "send", &message.recipient).starts_trace(starts_trace);
+    let operation = MessageOperation::new(OperationType::Send, "send", &message.recipient);
     let span = node.message_span(operation.id(&message.id).created(message.trace_parent()))?;
     if can_add_context(message) {
         message.add_headers_if_they_fit(span.as_parent().headers().collect());

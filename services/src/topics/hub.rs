@@ -12,7 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh::NodeRef;
+use qmesh::{NodeRef, trace::TraceParent};
 use tokio::{
     sync::Notify,
     task::coop::consume_budget,
@@ -105,7 +105,7 @@ impl Topics {
     /// # Cancel safety
     /// Dropping it before it resolves publishes nothing.
     pub async fn publish(&self, topic: &str, payload: &[u8]) -> Result<Published, TopicError> {
-        if self.0.traces_publication() {
+        if !TraceParent::resumable().is_none() {
             let publication = Publication::new(topic, payload.to_vec());
             return Box::pin(async move { self.publish_in_trace(&publication).await }).await;
         }
@@ -117,7 +117,7 @@ impl Topics {
     /// # Errors
     /// Same as [`publish`](Self::publish).
     pub async fn publish_with(&self, publication: &Publication) -> Result<Published, TopicError> {
-        if !self.0.traces_publication() {
+        if TraceParent::resumable().is_none() {
             return self.publish_unchanged(publication).await;
         }
         Box::pin(self.publish_in_trace(publication)).await

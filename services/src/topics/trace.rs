@@ -19,9 +19,9 @@ impl Topics {
         Box::pin(self.publish_in_trace(publication)).await
     }
 
-    /// Publishes a message inside a new child of the current span, or else in a new trace, and writes the new span
-    /// into the message's trace headers. The headers stay unchanged if the message already has a trace context, or
-    /// would become too large.
+    /// Publishes a message inside a new child of the current span, and writes the new span into the message's
+    /// trace headers. The headers stay unchanged if the message already has a trace context, or would become
+    /// too large.
     pub(super) async fn publish_in_trace(&self, publication: &Publication) -> Result<Published, TopicError> {
         let (parts, node) = (publication.parts()?, self.0.node().await?);
         // `created`, below, links the span to the trace context that the message already carries.
@@ -29,8 +29,7 @@ impl Topics {
         let created = TraceParent::from_headers(parts.fields());
         let has_context =
             !created.is_none() || parts.fields().any(|(name, _)| name.eq_ignore_ascii_case("traceparent"));
-        let starts_trace = !has_context && TraceParent::resumable().is_none();
-        let Some(mut span) = node.message_span(operation.created(created).starts_trace(starts_trace)) else {
+        let Some(mut span) = node.message_span(operation.created(created)) else {
             return self.publish_unchanged(publication).await;
         };
         let add = |publication: Publication, (name, value): (&str, String)| publication.header(name, &value);
@@ -49,12 +48,6 @@ impl Message {
 }
 
 impl Hub {
-    /// Decides whether the program's next publication gets a span: in the current trace, or in a new one.
-    pub(super) fn traces_publication(&self) -> bool {
-        !TraceParent::resumable().is_none()
-            || matches!(&self.publishing.lock().phase, Phase::Running { node, .. } if node.admits_trace())
-    }
-
     /// Records a receive span if the item is a message with a trace context.
     pub(super) fn trace_receipt(&self, item: &Item) {
         let Item::Message(message) = item else { return };

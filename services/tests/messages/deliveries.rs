@@ -27,9 +27,7 @@ async fn a_message_is_stored_and_delivered_with_all_its_fields() {
     assert!(matches!(error, MailboxError::Invalid(_)), "{error}");
 
     let bob = scene.user("bob").await;
-    let stored = bob.peek("bob").await.remove(0).message;
-    let message = message.header("tracestate", stored.headers["tracestate"].as_str());
-    assert_eq!(stored, message);
+    assert_eq!(bob.peek("bob").await[0].message, message);
     let delivery = bob.mail.receive("bob").await.unwrap().next().await.unwrap();
     assert_eq!((&delivery.message, &*delivery.sender, delivery.attempts), (&message, "node/ada", 1));
     delivery.ack().await.unwrap();

@@ -45,8 +45,7 @@ async fn a_message_reaches_matching_subscribers_with_its_headers_and_they_are_co
         (message.topic(), message.publisher(), message.reply_to()),
         ("orders.eu.created", "ada", Some("answers"))
     );
-    let own_headers = message.headers().filter(|(name, _)| *name != "tracestate");
-    assert_eq!(own_headers.collect::<Vec<_>>(), [("a", "1"), ("a", "2")]);
+    assert_eq!(message.headers().collect::<Vec<_>>(), [("a", "1"), ("a", "2")]);
     assert_eq!((items(&mut all).await, items(&mut other).await), (vec!["pear".to_owned()], vec![]));
     drop(created);
     sleep(secs(1)).await;

@@ -1,4 +1,4 @@
-//! One trace crosses an outbox, a reminder, a mailbox and a topic without an exporter. A message can start one.
+//! One trace crosses an outbox, a reminder, a mailbox and a topic without an exporter. Consumers outside a trace get late spans.
 
 use std::{future::ready, time::Duration};
 
@@ -90,26 +90,13 @@ async fn one_trace_crosses_an_outbox_a_reminder_a_mailbox_and_a_topic() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn messages_start_traces_within_the_rate_and_a_failed_or_slow_consumer_is_retained() {
+async fn a_failed_or_slow_consumer_is_retained_although_its_message_has_no_trace() {
     let scene = Scene::new();
-    let _post = scene.instance("post", |_| {}).await;
-    let bob = scene.user("bob").await;
-    let (ada, topics) = scene.topics("ada").await;
-    let mail = Mailboxes::new(&ada);
+    let (_post, ada, bob) =
+        (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
     let mut deliveries = bob.mail.receive("bob").await.unwrap();
-
-    mail.send(Message::to("bob", "")).await.unwrap();
-    let delivery = deliveries.next().await.unwrap();
-    let trace = delivery.trace_parent().trace_id().unwrap();
-    let unix_ms = delivery.unix_ms;
-    delivery.ack().await.unwrap();
-    assert!(ada.trace(&trace).iter().any(|span| span.name == "send bob" && span.parent.is_none()));
-    assert!(bob.node.trace(&trace).iter().any(|span| span.name == "process bob"));
-
-    // A message that is already signed cannot carry a trace.
-    let credentials = qmesh::NodeRef::from(&ada).credentials();
     let mut untraced = async || {
-        mail.send(Message::to("bob", "").signed_by(&credentials, unix_ms)).await.unwrap();
+        ada.mail.send(Message::to("bob", "")).await.unwrap();
         let delivery = deliveries.next().await.unwrap();
         assert!(delivery.trace_parent().is_none());
         delivery
@@ -120,18 +107,8 @@ async fn messages_start_traces_within_the_rate_and_a_failed_or_slow_consumer_is_
     sleep(secs(1)).await;
     slow.ack().await.unwrap();
     let retained = bob.node.traces(&TraceFilter::default());
-    let late = retained.iter().filter(|info| info.service == "process bob" && info.trace != trace);
+    let late = retained.iter().filter(|info| info.service == "process bob");
     let mut late: Vec<_> = late.map(|info| (&*info.status, &*info.detail)).collect();
     late.sort_unstable();
     assert_eq!(late, [("ok", ""), ("service_error", "no stock")]);
-
-    let mut news = topics.subscribe("news").await.unwrap();
-    let limit = Config::default().kept_traces_per_second;
-    let mut traced = 0;
-    for _ in 0..2 * limit {
-        topics.publish("news", b"").await.unwrap();
-        let Item::Message(message) = news.next().await.unwrap() else { panic!("expected a message") };
-        traced += u32::from(!message.trace_parent().is_none());
-    }
-    assert!((1..=limit).contains(&traced), "{traced}");
 }

@@ -54,16 +54,16 @@ async fn a_delivery_has_a_consumer_span_that_is_the_parent_of_its_settlement() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_trace_header_is_added_to_already_traced_signed_or_full_messages() {
+async fn no_trace_header_is_added_to_untraced_already_traced_signed_or_full_messages() {
     let scene = Scene::new();
     let (_post, ada, bob) =
         (scene.instance("post", |_| {}).await, scene.user("ada").await, scene.user("bob").await);
-    ada.send(&["starts a trace"]).await;
-    let first = bob.peek("bob").await.remove(0);
-    assert_eq!(Vec::from_iter(first.headers.keys()), ["tracestate"], "it leaves the sampling undecided");
+    ada.send(&["no trace"]).await;
+    let untraced = bob.peek("bob").await;
+    assert!(untraced[0].headers.is_empty());
     let messages = [
         Message::to("bob", "").header("Traceparent", OTHER),
-        Message::to("bob", "").signed_by(&qmesh::NodeRef::from(&ada.node).credentials(), first.unix_ms),
+        Message::to("bob", "").signed_by(&qmesh::NodeRef::from(&ada.node).credentials(), untraced[0].unix_ms),
         Message::to("bob", "").header("a", "x".repeat((16 << 10) - 3)),
     ];
     for message in &messages {
@@ -78,11 +78,12 @@ async fn a_publication_gets_a_trace_header_unless_it_has_one_or_is_at_the_size_l
     let scene = Scene::new();
     let ((_ada, publisher), (_bob, subscriber)) = (scene.topics("ada").await, scene.topics("bob").await);
     let mut news = subscriber.subscribe("news").await.unwrap();
+    publisher.publish("news", b"no trace").await.unwrap();
     within(PARENT, publisher.publish("news", b"")).await.unwrap();
     let own = Publication::new("news", "").header("traceparent", OTHER);
     within(PARENT, publisher.publish_with(&own)).await.unwrap();
     within(PARENT, publisher.publish("news", &vec![0; 1 << 20])).await.unwrap();
-    for (trace, headers) in [(Some(TRACE), 2), (Some(&OTHER[3..35]), 1), (None, 0)] {
+    for (trace, headers) in [(None, 0), (Some(TRACE), 2), (Some(&OTHER[3..35]), 1), (None, 0)] {
         let Item::Message(message) = news.next().await.unwrap() else { panic!("expected a message") };
         assert_eq!(message.trace_parent().trace_id().as_deref(), trace);
         assert_eq!(message.headers().count(), headers);
