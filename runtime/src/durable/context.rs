@@ -10,8 +10,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     definition::{Mistake, SCHEDULE_MARK, job_name},
     entity::{Effects, Entity},
+    idempotency::Keeping,
     record::{Delivery, Reminder},
     service::Service,
+    stored_reply::Scope,
 };
 use crate::{
     call::{Failure, Reason},
@@ -82,6 +84,31 @@ impl Context {
     #[track_caller]
     pub fn delete_entity(&self) {
         self.with_effects(|effects, _| effects.deletes = true);
+    }
+
+    /// Keeps this call's response from being stored under its idempotency key or its id in an outbox, so that a
+    /// repeat runs the handler again. Use it for a rejection that has changed nothing, since changes still commit.
+    ///
+    /// It has no effect on a call without a key, or outside a `&mut self` method of a durable entity.
+    pub fn forget_response(&self) {
+        self.with_keeping(&|keeping| keeping.is_forgotten = true);
+    }
+
+    /// Stores this call's response with a scope. It then answers repeats of its idempotency key only until the
+    /// state [has another scope](crate::Server::response_scope). After that, a call with the key runs, also with
+    /// other arguments, and its response replaces this one. An outbox's repeat of one delivery never runs again.
+    ///
+    /// It has no effect on a call without a key, or outside a `&mut self` method of a durable entity.
+    pub fn scope_response(&self, scope: &str) {
+        self.with_keeping(&|keeping| keeping.scope = Some(Scope::of(scope)));
+    }
+
+    fn with_keeping(&self, change: &dyn Fn(&mut Keeping)) {
+        if let Some(Ok(entity)) = Entity::of(self)
+            && let Some(effects) = &mut entity.inner.lock().effects
+        {
+            change(&mut effects.response);
+        }
     }
 
     #[track_caller]

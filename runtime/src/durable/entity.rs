@@ -17,6 +17,7 @@ use super::{
     confirmation::{Confirmation, Sent},
     definition::Mistake,
     held::HeldReply,
+    idempotency::Keeping,
     outbox,
     read_ahead::EntityReads,
     record::{Delivery, Record, Reminder},
@@ -93,6 +94,7 @@ pub(super) struct Effects {
     /// The new rows. `None` deletes a row.
     pub(super) rows: BTreeMap<String, Option<Bytes>>,
     pub(super) deletes: bool,
+    pub(super) response: Keeping,
     /// Set if a raw handler has failed, and its changes were undone.
     pub(super) is_rolled_back: bool,
     /// The first invalid request, which fails the turn.
@@ -118,7 +120,7 @@ struct InFlight {
     /// The last turn that it includes.
     turn: u64,
     sent: Sent,
-    reply_ids: Vec<String>,
+    replies: Vec<StoredReply>,
     held: Vec<HeldReply>,
     result: Result<(), Failure>,
 }
@@ -228,7 +230,7 @@ impl Source for Entity {
     fn take(self: Arc<Self>) -> Option<(Action, Completion)> {
         let mut inner = self.inner.lock();
         let NextCommit { is_changed, replies, rows, clears_rows, held, .. } = std::mem::take(&mut inner.next);
-        let reply_ids = replies.iter().map(|reply| reply.id.clone()).collect();
+        let sent_replies = replies.clone();
         let action = if is_changed || !replies.is_empty() {
             let due = inner.record.due();
             let write = |record| Write { record, due, replies, rows, clears_rows };
@@ -247,7 +249,7 @@ impl Source for Entity {
             entity: self,
             turn,
             sent,
-            reply_ids,
+            replies: sent_replies,
             held,
             result: Err(failure.unwrap_or_else(stopped)),
         };
@@ -271,7 +273,7 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let Self { entity, turn, sent, reply_ids, held, result } = self;
+        let Self { entity, turn, sent, replies, held, result } = self;
         if result.is_err() {
             entity.discard();
         }
@@ -285,7 +287,12 @@ impl Drop for InFlight {
             Ok(()) => {
                 inner.confirmation.renew(*sent);
                 entity.gate.store(*turn);
-                reply_ids.iter().for_each(|id| drop(inner.unstored.remove(id)));
+                for StoredReply { id, bytes, .. } in &*replies {
+                    // A later turn may have replaced the reply, even with equal bytes.
+                    if inner.unstored.get(id).is_some_and(|latest| latest.as_ptr() == bytes.as_ptr()) {
+                        inner.unstored.remove(id);
+                    }
+                }
                 outbox::start_deliveries(entity, &mut inner);
             }
             Err(failure) => {

@@ -163,7 +163,7 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
             drop(call);
             return Box::pin(jobs::run_reminders(entity, state, cx)).await;
         };
-        let admission = match admit(entity, cx, request.take(), reply.has_streams()).await {
+        let admission = match admit(entity, state, cx, request.take(), reply.has_streams()).await {
             Ok(admission) => admission,
             Err(failure) => return refuse::<C>(call, failure),
         };
@@ -181,8 +181,7 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
                 let mut reply = reply.hold(&entity.gate).map(|reply| reply.traced(cx));
                 let result = reply.as_mut().and_then(HeldReply::result);
                 let once = once.filter(|_| !turn.is_rolled_back());
-                let stored =
-                    once.map(|once| once.finish(result, cx, entity.service.now())).unwrap_or_default();
+                let stored = once.map(|once| once.finish(result, entity, cx)).unwrap_or_default();
                 // The caller and the log have the error.
                 drop(turn.finish(state, reply, stored));
             }
@@ -206,6 +205,7 @@ async fn ready_entity(cx: &Context) -> Result<&Arc<Entity>, Failure> {
 
 async fn admit(
     entity: &Arc<Entity>,
+    state: &mut (dyn Any + Send),
     cx: &Context,
     request: Option<Request>,
     has_streams: bool,
@@ -217,7 +217,7 @@ async fn admit(
                 "a call with streams cannot have an idempotency key, because its items are not stored";
             return Err(Failure::not_executed(Reason::BadArguments, detail));
         }
-        if let Some(result) = Box::pin(once.earlier(entity, cx)).await? {
+        if let Some(result) = Box::pin(once.earlier(entity, state, cx)).await? {
             return Ok(Admission::Replay(result));
         }
     }

@@ -1,14 +1,18 @@
 //! Idempotency keys: which calls are the same, and which replies are stored for them.
 
-use std::{sync::Arc, time::Duration};
+use std::{any::Any, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use qmesh_transport::Role;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    entity::Entity, lookup, outbox::DELIVERY_ID, read_ahead::ReadAhead, store::StoredReply,
-    stored_reply::Reply,
+    entity::Entity,
+    lookup,
+    outbox::DELIVERY_ID,
+    read_ahead::ReadAhead,
+    store::StoredReply,
+    stored_reply::{Reply, Scope},
 };
 use crate::{
     call::{
@@ -29,6 +33,16 @@ const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 const ERROR_BYTES_MAX: usize = 4 << 10;
 /// How long a call from an outbox is deduplicated. Its sender repeats it after an outage of any length.
 const DELIVERY_RETENTION: Duration = Duration::from_hours(7 * 24);
+
+/// Returns the [current scope](crate::Server::response_scope) of an entity's state.
+pub(super) type ScopeOf = Box<dyn Fn(&dyn Any) -> Option<String> + Send + Sync>;
+
+/// What a handler has requested for its response.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Keeping {
+    pub(super) is_forgotten: bool,
+    pub(super) scope: Option<Scope>,
+}
 
 /// The encoded form of a call.
 pub(super) struct Request {
@@ -105,13 +119,15 @@ impl Once {
         self.ids.delivered.is_some()
     }
 
-    /// Returns the result of an earlier call with this key, and restores its response metadata.
+    /// Returns the result of an earlier call with this key, and restores its response metadata. `state` is
+    /// only read, but is not `Sync`.
     ///
     /// # Errors
     /// The earlier call was a different one, or the store failed.
     pub(super) async fn earlier(
         &self,
         entity: &Arc<Entity>,
+        state: &mut (dyn Any + Send),
         cx: &Context,
     ) -> Result<Option<Result<RawReply, Failure>>, Failure> {
         let ids = self.ids.all();
@@ -120,11 +136,14 @@ impl Once {
         for (id, stored) in ids.iter().zip(found) {
             let Some(stored) = stored else { continue };
             let reply = decode(entity, id, &stored)?;
+            if is_out_of_scope(&reply, entity, &*state) {
+                continue;
+            }
             if self.ids.of_node.as_ref() != Some(id) || reply.digest == self.digest {
                 earlier.get_or_insert(reply);
             }
         }
-        let Some(Reply { digest, result, metadata }) = earlier else {
+        let Some(Reply { digest, result, metadata, .. }) = earlier else {
             return Ok(None);
         };
         if digest != self.digest {
@@ -145,27 +164,38 @@ impl Once {
     pub(super) fn finish(
         self,
         result: Option<&mut Result<RawReply, Failure>>,
+        entity: &Entity,
         cx: &Context,
-        now: u64,
     ) -> Vec<StoredReply> {
-        let store = |id: String, result, retention| {
+        let keeping =
+            entity.inner.lock().effects.as_ref().map(|effects| effects.response).unwrap_or_default();
+        let now = entity.service.now();
+        let store = |id: String, result, scope, retention| {
             let metadata = cx.head().labels.response_metadata().and_then(|buffer| buffer.copy());
             let mut metadata = metadata.unwrap_or_default();
             if inherited::report().is_uncaught {
                 metadata.cause = Some(Cause::Uncaught);
             }
-            let reply = Reply { digest: self.digest, result, metadata };
+            let reply = Reply { digest: self.digest, result, metadata, scope };
             StoredReply { bytes: reply.encode(cx.key(), &id), id, expires: now + millis(retention) }
         };
         let whole = || result.as_deref().cloned().unwrap_or_else(|| Ok(acknowledgement(None)));
-        let mut stored = Vec::from_iter(self.ids.keyed.map(|id| store(id, whole(), KEY_RETENTION)));
+        let keyed = self.ids.keyed.filter(|_| !keeping.is_forgotten);
+        let mut stored = Vec::from_iter(keyed.map(|id| store(id, whole(), keeping.scope, KEY_RETENTION)));
         if let Some(id) = self.ids.delivered {
             let reduced = Ok(acknowledgement(result.as_deref()));
             result.into_iter().for_each(|result| result.clone_from(&reduced));
-            stored.push(store(id, reduced, DELIVERY_RETENTION));
+            if !keeping.is_forgotten {
+                stored.push(store(id, reduced, None, DELIVERY_RETENTION));
+            }
         }
         stored
     }
+}
+
+fn is_out_of_scope(reply: &Reply, entity: &Entity, state: &dyn Any) -> bool {
+    let (Some(stored), Some(scope_of)) = (reply.scope, &entity.service.scope_of) else { return false };
+    scope_of(state).is_some_and(|current| Scope::of(&current) != stored)
 }
 
 fn decode(Entity { service, key, .. }: &Entity, id: &str, stored: &Bytes) -> Result<Reply, Failure> {

@@ -1,6 +1,9 @@
 //! The settings that make a server durable, and the loop that runs it.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    any::Any,
+    sync::{Arc, OnceLock},
+};
 
 use serde::de::DeserializeOwned;
 
@@ -11,7 +14,8 @@ use super::{
     derives::DerivesSerdeAndDescribe,
     gated::Gated,
     guard::{StoreGuard, StoreId},
-    idempotency, index, jobs, pause, postponed, scanner, scrub,
+    idempotency::{self, ScopeOf},
+    index, jobs, pause, postponed, scanner, scrub,
     service::Service,
     store::{Place, Store},
     stuck,
@@ -36,6 +40,7 @@ const INDEX_NAME_BYTES_MAX: usize = 64;
 /// The durable part of a server, before it starts.
 struct Durable<S> {
     definition: Definition<S>,
+    scope_of: Option<ScopeOf>,
     /// The running service, for its companion.
     service: Arc<OnceLock<Arc<Service>>>,
     /// The id of the store, which the companion announces as its version.
@@ -154,6 +159,18 @@ impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
         self.reminder(DELETION, job)
     }
 
+    /// Tells which [scope](crate::Context::scope_response) a state is in, for entities whose key is reused, such as
+    /// the id of the current order at a table.
+    ///
+    /// While this returns another scope than a stored response has, the response's idempotency key is free again. With
+    /// `None`, all stored responses count.
+    #[must_use]
+    pub fn response_scope(mut self, scope: impl Fn(&S) -> Option<String> + Send + Sync + 'static) -> Self {
+        durable_part(&mut self).scope_of =
+            Some(Box::new(move |state: &dyn Any| scope(state.downcast_ref()?)));
+        self
+    }
+
     /// Returns a reader of the stored entities, which works while this server runs.
     pub fn catalog(&mut self) -> Catalog<S> {
         Catalog::new(Arc::clone(&durable_part(self).service))
@@ -165,8 +182,12 @@ pub(super) fn definition<C: Serve<S>, S: Stored>(server: &mut Server<C, S>) -> &
 }
 
 fn durable_part<C: Serve<S>, S: Stored>(server: &mut Server<C, S>) -> &mut Durable<S> {
-    let new =
-        || Durable { definition: Definition::default(), service: Arc::default(), store_id: Arc::default() };
+    let new = || Durable {
+        definition: Definition::default(),
+        scope_of: None,
+        service: Arc::default(),
+        store_id: Arc::default(),
+    };
     server.extension::<Durable<S>>(new, start)
 }
 
@@ -191,7 +212,8 @@ impl<S: Stored> Extension for Durable<S> {
 }
 
 fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> SpawnableService {
-    let (mut server, Durable { definition, service: slot, store_id }) = server.wrap::<Gated<C>, Durable<S>>();
+    let (mut server, Durable { definition, scope_of, service: slot, store_id }) =
+        server.wrap::<Gated<C>, Durable<S>>();
     let store = definition.store.clone().expect("the server has been checked");
     let status = Arc::new(StoreStatus::new(definition.describe()));
     let service = Arc::new(Service {
@@ -201,6 +223,7 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         reminders: definition.jobs.keys().cloned().collect(),
         indexes: definition.indexes.keys().cloned().collect(),
         terms_of: jobs::terms_of::<S>,
+        scope_of,
         definition: Arc::new(definition),
         status: Arc::clone(&status),
         table: None.into(),

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 
 use super::{
     entity::Entity,
+    idempotency::ScopeOf,
     pause::{self, Pause},
     read_ahead::ReadAhead,
     record::Record,
@@ -49,6 +50,7 @@ pub(super) struct Service {
     pub(super) terms_of: fn(&Self, &Record) -> Result<BTreeSet<String>, String>,
     /// The names of those indexes, sorted.
     pub(super) indexes: Vec<String>,
+    pub(super) scope_of: Option<ScopeOf>,
     /// The names that have a reminder job.
     pub(super) reminders: Vec<String>,
     pub(super) status: Arc<StoreStatus>,

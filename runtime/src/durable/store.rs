@@ -161,7 +161,7 @@ pub struct Write {
     pub record: Option<Bytes>,
     /// When the entity next has work without being called. It is never 0, and fits an `i64`.
     pub due: Option<u64>,
-    /// The replies to add.
+    /// The replies to add. Their ids are distinct, and each replaces a stored reply with the same id.
     pub replies: Vec<StoredReply>,
     /// The rows to set, by id. `None` deletes a row.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

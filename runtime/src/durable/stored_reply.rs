@@ -1,10 +1,11 @@
 //! The stored form of a reply: the digest of its request, its status, and its body as on the wire. Pure.
 //!
 //! The checksum is the first field of the Protobuf message with which the body starts: a failure, or the response
-//! metadata. Nodes of commit a7e3c939 skip that field, and do not write it.
+//! metadata. Nodes of commit a7e3c939 skip that field, and do not write it. The scope, if there is one, is the
+//! second field. Nodes of commit cc31c7e8 skip that.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::Xxh3Default;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use crate::{
     call::{Failure, notes::ResponseMetadata},
@@ -15,6 +16,12 @@ use crate::{
 const REPLY_HEAD_BYTES: usize = 9;
 /// The Protobuf tag of the checksum: the `fixed64` with the highest field number.
 const CHECKSUM_TAG: [u8; 5] = [0xf9, 0xff, 0xff, 0xff, 0x0f];
+/// The Protobuf tag of the scope: the `fixed64` with the next lower number.
+const SCOPE_TAG: [u8; 5] = [0xf1, 0xff, 0xff, 0xff, 0x0f];
+
+/// The hash of a [response's scope](crate::Context::scope_response).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Scope([u8; 8]);
 
 #[derive(Debug)]
 pub(super) struct Reply {
@@ -22,23 +29,31 @@ pub(super) struct Reply {
     pub(super) digest: u64,
     pub(super) result: Result<RawReply, Failure>,
     pub(super) metadata: ResponseMetadata,
+    pub(super) scope: Option<Scope>,
+}
+
+impl Scope {
+    pub(super) fn of(name: &str) -> Self {
+        Self(xxh3_64(name.as_bytes()).to_le_bytes())
+    }
 }
 
 impl Reply {
     /// Encodes the reply `id` of the entity `key`.
     pub(super) fn encode(self, key: &str, id: &str) -> Bytes {
         let mut head = self.digest.to_le_bytes().to_vec();
+        let scope = self.scope.map(|Scope(hash)| [&SCOPE_TAG[..], &hash].concat()).unwrap_or_default();
         let rest = match self.result {
             Err(failure) => {
                 head.push(status::FAILURE);
-                failure_code::encode(&failure)
+                [&scope[..], &failure_code::encode(&failure)].concat()
             }
             Ok(reply) => {
                 let (length, fields) =
-                    notes::encode_after(CHECKSUM_TAG.len() + size_of::<u64>(), self.metadata);
+                    notes::encode_after(CHECKSUM_TAG.len() + size_of::<u64>() + scope.len(), self.metadata);
                 head.push(reply.status | status::NOTED);
                 head.extend(length);
-                [&fields[..], &reply.body].concat()
+                [&scope[..], &fields, &reply.body].concat()
             }
         };
         [&head[..], &CHECKSUM_TAG, &checksum([key.as_bytes(), id.as_bytes(), &head, &rest]), &rest]
@@ -48,6 +63,7 @@ impl Reply {
 
     /// Returns `None` if the reply is damaged.
     pub(super) fn decode(key: &str, id: &str, stored: &Bytes) -> Option<Self> {
+        let mut scope = None;
         // The search relies on neither the status nor the length, which may be damaged.
         let mut splits =
             (REPLY_HEAD_BYTES..=REPLY_HEAD_BYTES + 3).filter_map(|at| stored.split_at_checked(at));
@@ -56,6 +72,7 @@ impl Reply {
         {
             let (sum, rest) = rest.split_first_chunk()?;
             (*sum == checksum([key.as_bytes(), id.as_bytes(), head, rest])).then_some(())?;
+            scope = rest.strip_prefix(&SCOPE_TAG).and_then(<[u8]>::first_chunk).copied().map(Scope);
         }
         let ([digest @ .., status], body) = stored.split_first_chunk::<REPLY_HEAD_BYTES>()?;
         let mut result = RawReply::read(*status, stored.slice_ref(body)).ok()?;
@@ -66,7 +83,7 @@ impl Reply {
             }
             _ => ResponseMetadata::default(),
         };
-        Some(Self { digest: u64::from_le_bytes(*digest), result, metadata })
+        Some(Self { digest: u64::from_le_bytes(*digest), result, metadata, scope })
     }
 }
 
@@ -87,7 +104,7 @@ mod tests {
 
     fn reply(result: Result<&'static [u8], Failure>) -> Reply {
         let result = result.map(|body| RawReply { status: status::VALUE, body: body.into() });
-        Reply { digest: 1, result, metadata: ResponseMetadata::default() }
+        Reply { digest: 1, result, metadata: ResponseMetadata::default(), scope: None }
     }
 
     #[test]
@@ -100,6 +117,18 @@ mod tests {
                 flipped[bit / 8] ^= 1 << (bit % 8);
                 assert!(read("ada", &flipped).is_none_or(|found| found == expected), "{bit}");
             }
+        }
+    }
+
+    /// The rest of `decode` is that of commit cc31c7e8, and skips the field.
+    #[test]
+    fn a_scope_is_the_second_field_of_a_value_and_of_a_failure() {
+        for (result, at) in [(Ok(&b"\x64"[..]), 23), (Err(Failure::unknown(Reason::TooLarge, "large")), 22)] {
+            let scoped = Reply { scope: Some(Scope::of("run 1")), ..reply(result) };
+            let expected = format!("{scoped:?}");
+            let stored = scoped.encode("ada", "k");
+            assert!(stored[at..].starts_with(&SCOPE_TAG));
+            assert_eq!(read("ada", &stored), Some(expected));
         }
     }
 

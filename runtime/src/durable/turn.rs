@@ -120,7 +120,10 @@ impl<'a> Turn<'a> {
         let has_output = reply.is_some() || !stored.is_empty();
         for stored in stored {
             entity.reads.record_found(&stored.id, &stored.bytes);
-            inner.unstored.insert(stored.id.clone(), stored.bytes.clone());
+            if inner.unstored.insert(stored.id.clone(), stored.bytes.clone()).is_some() {
+                // The scope has changed, and a write has each id once.
+                inner.next.replies.retain(|replaced| replaced.id != stored.id);
+            }
             inner.next.replies.push(stored);
         }
         if has_output || inner.next.is_changed || entity.gate.stored() + 1 < turn {

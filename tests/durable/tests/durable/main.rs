@@ -13,6 +13,7 @@ mod orders;
 mod processes;
 mod raw;
 mod reminders;
+mod responses;
 mod simulation;
 mod stored;
 mod transfers;
