@@ -13,15 +13,15 @@ use super::{
     index,
     jobs::definition_of,
     record::Record,
-    rows,
+    rows, scanner,
     service::{Service, unavailable},
 };
 use crate::{
-    call::{Failure, Reason},
+    call::{Failure, Reason, key::CallKey},
     contract::Status,
 };
 
-/// Reads the stored entities of a service without activating them. See [`Server::catalog`](crate::Server::catalog).
+/// Reads the stored entities of a service without activating them, and wakes entities. See [`Server::catalog`](crate::Server::catalog).
 pub struct Catalog<S>(Arc<OnceLock<Arc<Service>>>, PhantomData<fn() -> S>);
 
 impl<S: State> Catalog<S> {
@@ -84,6 +84,18 @@ impl<S: State> Catalog<S> {
     #[must_use]
     pub fn take_written(&self) -> Option<BTreeSet<Arc<str>>> {
         self.0.get().map_or_else(|| Some(BTreeSet::new()), |service| service.written.take())
+    }
+
+    /// Activates an entity if this instance owns its key, even if nothing is stored for it, and returns without
+    /// waiting. Its [`started`](crate::Server::started) job runs, unless it is already active. No access rule applies.
+    ///
+    /// If the service is overloaded or paused, or the activation fails, it is retried every second for as long as this
+    /// instance owns the key. The request is not stored, and does not move with the key.
+    ///
+    /// Returns `false` if this instance does not own the key, or, with a warning, if 16,384 requests are waiting.
+    pub fn wake(&self, key: &str) -> bool {
+        CallKey::new(key).check().is_ok()
+            && self.0.get().is_some_and(|service| scanner::request_wake(service, key))
     }
 
     fn service(&self) -> Result<&Arc<Service>, Failure> {

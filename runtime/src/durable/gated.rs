@@ -160,7 +160,9 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
         }
         let GatedCall::Call { reply, request, .. } = &mut call else {
             // A job may set a reminder that needs the next wake-up.
-            drop(call);
+            if let GatedCall::Own(OwnCall::Wake(wake)) = call {
+                wake.arrive(&entity.service);
+            }
             return Box::pin(jobs::run_reminders(entity, state, cx)).await;
         };
         let admission = match admit(entity, state, cx, request.take(), reply.has_streams()).await {

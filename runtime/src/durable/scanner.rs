@@ -1,6 +1,6 @@
 //! The loops that read the store without a call: they wake entities that are due, and delete expired replies.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
@@ -23,7 +23,7 @@ const PAGE_ROWS: usize = 1024;
 const WAKE_BATCH: usize = 512;
 /// It waits at most this long, so that entities that are slow to start delay no others.
 const WAKE_BATCH_WAIT: Duration = Duration::from_millis(250);
-/// The scanner adds no batch while the service has this many queued wake-ups.
+/// The scanner adds no batch while the service has this many queued wake-ups. As many requested ones may wait.
 const QUEUED_MAX: usize = 16_384;
 /// How often a waiting scanner checks the wake-ups.
 const QUEUE_CHECK: Duration = Duration::from_millis(2);
@@ -45,10 +45,53 @@ pub(super) async fn wake_due_entities(service: &Service, table: &dyn Table) -> I
     loop {
         service.fenced.forget_elapsed();
         service.unreadable.forget_elapsed();
+        repeat_requested_wakes(service);
         if let Err(error) = scan(service, table).await {
             service.status.fail(&error);
         }
         sleep(SCAN_INTERVAL).await;
+    }
+}
+
+/// See [`Catalog::wake`](super::Catalog::wake).
+pub(super) fn request_wake(service: &Service, key: &str) -> bool {
+    if !service.owns(key) {
+        return false;
+    }
+    if service.active.get(key).is_some_and(|entity| !entity.is_discarded()) {
+        return true;
+    }
+    let mut requested = service.requested.lock();
+    if requested.len() >= QUEUED_MAX && !requested.contains(key) {
+        drop(requested);
+        let why = "the entity is not woken, because too many wake-ups are waiting";
+        service
+            .status
+            .warn(|| tracing::warn!(target: "qmesh::durable", service = &*service.name, key, "{why}"));
+        return false;
+    }
+    requested.insert(Arc::from(key));
+    drop(requested);
+    wake_if_possible(service, key);
+    true
+}
+
+/// A full queue or a failed activation drops a wake-up, and the store does not know of the requested ones.
+fn repeat_requested_wakes(service: &Service) {
+    let keys = Vec::from_iter(service.requested.lock().iter().cloned());
+    for key in keys {
+        if service.owns(&key) {
+            wake_if_possible(service, &key);
+        } else {
+            service.requested.lock().remove(&key);
+        }
+    }
+}
+
+fn wake_if_possible(service: &Service, key: &str) {
+    let has_room = service.waking.lock().len() < QUEUED_MAX;
+    if has_room && service.is_serving() && service.unreadable.until(key).is_none() {
+        service.wake(key);
     }
 }
 

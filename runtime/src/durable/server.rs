@@ -230,6 +230,7 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         queue: super::writer::Queue::new(&status),
         waker: OnceLock::new(),
         waking: Arc::default(),
+        requested: Default::default(),
         edits: 0.into(),
         written: Default::default(),
         read_ahead: Arc::default(),

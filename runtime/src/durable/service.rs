@@ -60,6 +60,8 @@ pub(super) struct Service {
     pub(super) waker: OnceLock<Waker>,
     /// The keys with a queued wake-up.
     pub(super) waking: Arc<Mutex<BTreeSet<Arc<str>>>>,
+    /// The keys that the program wants woken, until a wake-up reaches their entity.
+    pub(super) requested: Mutex<BTreeSet<Arc<str>>>,
     /// Counts the changes by operators and backfills, so that an entity notices one that races with its load.
     pub(super) edits: AtomicU64,
     pub(super) written: Written,
@@ -155,7 +157,7 @@ impl Service {
         let is_new = self.waking.lock().insert(Arc::clone(&key));
         let wake = is_new.then(|| Wake { key: Arc::clone(&key), waking: Arc::clone(&self.waking) });
         if let Some((waker, wake)) = self.waker.get().zip(wake) {
-            waker.push(&key, OwnCall::Wake { _queued: wake });
+            waker.push(&key, OwnCall::Wake(wake));
         }
         is_new
     }
@@ -196,6 +198,13 @@ impl Active {
     pub(super) fn stop_all(&self, failure: &Failure) {
         let entities = Vec::from_iter(self.0.lock().values().filter_map(Weak::upgrade));
         entities.into_iter().for_each(|entity| entity.stop(failure.clone()));
+    }
+}
+
+impl Wake {
+    /// Ends a wake-up that has reached its entity.
+    pub(super) fn arrive(self, service: &Service) {
+        service.requested.lock().remove(&self.key);
     }
 }
 

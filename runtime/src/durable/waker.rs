@@ -18,9 +18,7 @@ use crate::{
 /// A call that a service makes to one of its own entities.
 pub(super) enum OwnCall {
     /// Runs the reminders that are due.
-    Wake {
-        _queued: Wake,
-    },
+    Wake(Wake),
     Turn(QueuedTurn),
 }
 

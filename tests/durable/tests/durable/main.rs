@@ -10,6 +10,7 @@ mod loading;
 mod lookups;
 mod once;
 mod orders;
+mod ownership;
 mod processes;
 mod raw;
 mod reminders;
