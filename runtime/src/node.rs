@@ -46,6 +46,7 @@ mod state;
 mod target;
 pub(crate) mod threads;
 mod watched;
+mod yields;
 
 pub use callbacks::CallbackError;
 pub(crate) use callbacks::CallbackGuard;

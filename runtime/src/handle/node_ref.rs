@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use qmesh_discovery::Directory;
+use qmesh_discovery::{Directory, NodeRecord};
 use qmesh_transport::{Credentials, NodeId};
 use tokio::time::Instant;
 
@@ -45,6 +45,20 @@ impl Context {
     #[must_use]
     pub fn node_ref(&self) -> NodeRef {
         NodeRef(client::node_of(self.host()))
+    }
+
+    /// Leaves all keys of this service to other instances, if `to` selects one that is ready, is not drained and has a
+    /// weight above 0. Returns whether it does. Use it when this program meets work that only a newer one can do.
+    ///
+    /// This instance then announces weight 0, and its keys move by the ordinary handover, to any instance with a
+    /// weight. It takes keys again once no selected instance is left, and keeps them until the next call. That also
+    /// ends the yields of two instances that select each other at the same time.
+    ///
+    /// A call that returns `true` replaces the earlier predicate, and one that returns `false` changes nothing. `to` runs
+    /// after each change of the directory, so it must be quick.
+    pub fn yield_keys(&self, to: impl Fn(&NodeRecord) -> bool + Send + Sync + 'static) -> bool {
+        let core = self.core();
+        core.callback.is_none() && client::node_of(self.host()).yield_keys(&core.name, Arc::new(to))
     }
 }
 

@@ -57,6 +57,7 @@ async fn announce_weights(node: &NodeInner) -> Infallible {
     let (mut changes, mut applied) = (node.follow_changes(), Arc::default());
     loop {
         changes.changed().await;
+        node.end_yields();
         let (policy, snapshot) = (node.policy(), node.snapshot());
         let mut own = snapshot.node(node.id()).into_iter().flat_map(|it| &it.services);
         let may_differ =
@@ -86,7 +87,7 @@ impl NodeInner {
         }
     }
 
-    fn update_weights(&self) {
+    pub(super) fn update_weights(&self) {
         if let Err(error) = self.announce_services() {
             tracing::warn!(target: "qmesh::runtime", %error, "cannot update the weights in the directory");
         }

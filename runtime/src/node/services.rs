@@ -26,6 +26,7 @@ use crate::{
     node::{
         NodeInner, Parts,
         causes::{FormerServices, Privacy},
+        yields::Yields,
     },
     policy::in_force::InForce,
     report::{StoreReport, UnusableStore, is_internal},
@@ -50,6 +51,7 @@ pub(crate) struct Services {
     former: Mutex<FormerServices>,
     /// The health of the stores, by service.
     stores: DashMap<String, Arc<StoreHealth>>,
+    yields: Yields,
     /// Incremented whenever the services change, which invalidates the clients' routes.
     version: AtomicU64,
 }
@@ -115,6 +117,10 @@ impl NodeInner {
         main.is_none_or(|main| self.service(&main).is_some()).then_some(endpoint)
     }
 
+    pub(super) fn yields(&self) -> &Yields {
+        &self.services.yields
+    }
+
     /// Returns the endpoint of a service that may hold keys, whether or not it accepts calls.
     pub(crate) fn endpoint_with_keys(&self, name: &str) -> Option<Arc<Endpoint>> {
         let offered = self.services.offers.get(name).map(|offer| Arc::clone(&offer.endpoint));
@@ -171,12 +177,12 @@ impl NodeInner {
         let (Parts { service_version, service_weight, .. }, policy) = (&self.parts, self.policy());
         let record = |offer: &OfferedService| {
             let record = offer.record();
-            let is_drained = |name| policy.is_drained(self.name(), name);
-            let is_drained = is_drained(&record.name) || offer.main.as_deref().is_some_and(is_drained);
+            let stands_back = |name| policy.is_drained(self.name(), name) || self.yields().contains(name);
+            let stands_back = stands_back(&record.name) || offer.main.as_deref().is_some_and(stands_back);
             // A late version is the id of a store, which other instances compare with theirs.
             let version = service_version.clone().filter(|_| offer.late_version.is_none());
             let version = version.unwrap_or(record.version);
-            let yields = is_drained || self.version_yields_keys(&policy, &record.name, &version);
+            let yields = stands_back || self.version_yields_keys(&policy, &record.name, &version);
             let weight = if yields { 0 } else { service_weight.unwrap_or(record.weight) };
             ServiceRecord { version, weight, ..record }
         };
@@ -319,6 +325,7 @@ impl NodeInner {
             return;
         }
         self.services.stores.remove(name);
+        self.yields().remove(name);
         // Close the callers' channels, because another service may reuse the name.
         let detail = format!("{} no longer serves {name}", self.name());
         endpoint.revoke(Failure::not_executed(Reason::Unavailable, detail));
@@ -410,6 +417,7 @@ impl Default for Services {
             given_up: DashMap::new(),
             former: Mutex::default(),
             stores: DashMap::new(),
+            yields: Yields::default(),
             version: AtomicU64::new(1),
         }
     }
