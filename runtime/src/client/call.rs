@@ -10,6 +10,7 @@ use std::{
     task::{Context, Poll, Waker, ready},
 };
 
+use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -409,6 +410,14 @@ impl<C: Contract, A: Serialize + DeserializeOwned + Send, R: Returns> Storable f
     fn decode(&self, response: &StoredResponse) -> Result<R::Output, Failure> {
         let answer = decode::<R>(self.forms, deferred::codec(C::PROTOBUF.is_some()), &response.as_reply())?;
         Ok(R::output(Ok(answer)))
+    }
+
+    fn reencode(&self, response: &StoredResponse) -> Option<Bytes> {
+        if C::PROTOBUF.is_some() {
+            return None;
+        }
+        let (value, error) = self.forms;
+        if response.error.is_none() { value.reencode(&response.body) } else { error.reencode(&response.body) }
     }
 
     fn failed(failure: Failure) -> R::Output {

@@ -2,6 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::deferred::{DeferredCall, DeferredCalls, StoredResponse, codec};
@@ -29,6 +30,14 @@ pub trait Storable: Send {
     /// # Errors
     /// The response does not fit the method's types.
     fn decode(&self, response: &StoredResponse) -> Result<Self::Output, Failure>;
+
+    /// Decodes a response's value or error with the caller's types, and encodes it again with [`Codec::Exact`].
+    /// Whatever the result lacks of the response's body, [`decode`](Self::decode) loses.
+    ///
+    /// Returns `None` for Protobuf, or if the response does not fit the method's types.
+    fn reencode(&self, _response: &StoredResponse) -> Option<Bytes> {
+        None
+    }
 
     /// The result of the call if it has failed.
     fn failed(failure: Failure) -> Self::Output;

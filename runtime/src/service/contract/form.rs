@@ -101,6 +101,12 @@ impl<T: 'static> Form<T> {
     pub(crate) fn read(self, codec: Codec, bytes: &[u8]) -> Result<T, BadArguments> {
         (self.0.read)(codec, bytes)
     }
+
+    /// Decodes a value in [`Codec::Exact`], and encodes it again. Returns `None` if either fails.
+    pub(crate) fn reencode(self, bytes: &[u8]) -> Option<Bytes> {
+        let value = self.read(Codec::Exact, bytes).ok()?;
+        self.bytes(Codec::Exact, &value).ok().map(Bytes::from)
+    }
 }
 
 impl StreamForm<Bytes> {

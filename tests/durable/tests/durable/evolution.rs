@@ -1,7 +1,14 @@
-//! State of other versions.
+//! State and responses of other versions.
 
-use qmesh::{Reason, Server, prelude::*, testing::MemoryStore};
+use bytes::Bytes;
+use qmesh::{
+    Codec, Reason, Server,
+    durable::{Storable as _, StoredResponse},
+    prelude::*,
+    testing::MemoryStore,
+};
 use qmesh_durable_tests::services::{Count, Counter, CounterClient, CounterContract, CounterServer};
+use serde_json::{Value, json};
 
 /// Version 2 of [`Count`].
 #[derive(Default, Serialize, Deserialize, Describe)]
@@ -39,4 +46,36 @@ async fn old_state_is_migrated_and_unreadable_or_newer_state_is_never_overwritte
     let newer = add(CounterClient::local(first()).await).await.unwrap_err();
     assert!(newer.reason() == Reason::Incompatible && newer.detail().contains("version 2"), "{newer}");
     assert_eq!(add(CounterClient::local(second()).await).await, Ok(300));
+}
+
+#[derive(Serialize, Deserialize, Describe)]
+struct Quote {
+    cents: u64,
+    discount: Option<u64>,
+}
+
+#[qmesh::service(name = "test.Pricing")]
+trait Pricing {
+    async fn quote(&self) -> Result<Quote, String>;
+}
+
+impl Pricing for Tally {
+    async fn quote(&self) -> Result<Quote, String> {
+        Ok(Quote { cents: self.hundreds, discount: None })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reencoded_response_has_only_what_the_callers_types_keep() {
+    let pricing = PricingClient::local(PricingServer::new(Tally::default)).await.unwrap();
+    let reencode = |body: Value, error: Option<&str>| {
+        let body = Bytes::from(Codec::Exact.encode(&body).unwrap());
+        let response: StoredResponse =
+            serde_json::from_value(json!({ "body": body, "error": error })).unwrap();
+        pricing.quote().reencode(&response).map(|bytes| Codec::Exact.decode::<Value>(&bytes).unwrap())
+    };
+    let renamed = json!({ "cents": 900, "rebate": 500 });
+    assert_eq!(reencode(renamed, None), Some(json!({ "cents": 900, "discount": null })));
+    assert_eq!(reencode(json!("sold out"), Some("sold out")), Some(json!("sold out")));
+    assert_eq!(reencode(json!("sold out"), None), None);
 }
