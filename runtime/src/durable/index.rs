@@ -1,6 +1,7 @@
 //! Looks up entities by their indexed values, and backfills the records that lack an index.
 
 use std::{
+    collections::BTreeMap,
     convert::Infallible,
     future::pending,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -16,12 +17,18 @@ use super::{
     store::{Action, Applied, StoreError, Table},
     terms::{self, COVERAGE},
 };
-use crate::contract::{Code, Status};
+use crate::{
+    contract::{Code, Status},
+    events,
+    report::StoreReport,
+};
 
 /// Maximum keys in one page of `find`.
 const FOUND_MAX: usize = 1000;
 /// The records that a backfill rewrites at once.
 const BACKFILL_PAGE: usize = 256;
+/// The first records of each coverage that are checked for a failing index.
+const CHECKED_RECORDS: usize = 8;
 /// How often an instance looks for records that lack one of its indexes.
 const BACKFILL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after each page, which leaves the store to callers.
@@ -59,6 +66,12 @@ pub(super) async fn find(
     let found = table.find(&terms::of_value(index, value), after, limit).await;
     let found = found.map_err(|why| unavailable(service.read_failed(&why).detail()))?;
     if !found.coverages.iter().all(|coverage| terms::covers(coverage, index)) {
+        if let Some((key, why)) = status.report().unindexed.first_key_value() {
+            return Err(unavailable(format!(
+                "the backfill of the index {index:?} of {name} cannot end, because of the entity {key:?}: {why}; {}",
+                StoreReport::UNINDEXED_REMEDY
+            )));
+        }
         return Err(unavailable(format!(
             "the index {index:?} of {name} is being backfilled; that ends once every instance has the index, \
              and can read all its entities"
@@ -113,6 +126,8 @@ async fn backfill_own_keys(service: &Service, table: &dyn Table) -> Result<(), S
     while !coverages.is_empty() && !table.build_index().await? {
         sleep(BACKFILL_PAUSE).await;
     }
+    let unindexed = find_unindexed(service, table, &coverages).await?;
+    status.update(|report| report.unindexed = unindexed);
     for coverage in coverages {
         let mut next = Some(String::new());
         while let Some(after) = next.filter(|_| service.is_serving()) {
@@ -127,6 +142,28 @@ async fn backfill_own_keys(service: &Service, table: &dyn Table) -> Result<(), S
     Ok(())
 }
 
+/// Returns some entities for which an index fails, with the reasons. They soon come first, because the backfill
+/// removes the others. Each instance checks them whoever owns them, since any may be asked to `find`.
+async fn find_unindexed(
+    service: &Service,
+    table: &dyn Table,
+    coverages: &[String],
+) -> Result<BTreeMap<String, String>, StoreError> {
+    let mut unindexed = BTreeMap::new();
+    for coverage in coverages {
+        for key in table.find(coverage, "", CHECKED_RECORDS).await?.keys {
+            // The owner reports a record that is damaged or unreadable.
+            if let Ok(record) = Record::of(&key, table.read(&key).await?.as_deref())
+                && (service.is_readable)(service, &record)
+                && let Err(why) = (service.terms_of)(service, &record)
+            {
+                unindexed.insert(key, events::why(why));
+            }
+        }
+    }
+    Ok(unindexed)
+}
+
 /// Rewrites a record without activating its entity, so that no job runs. An activation completes its own record.
 async fn backfill_one(service: &Service, key: Arc<str>) -> Result<(), StoreError> {
     let claim = service.active.unless_active(&key, || {
@@ -138,11 +175,16 @@ async fn backfill_one(service: &Service, key: Arc<str>) -> Result<(), StoreError
     let Some(claim) = claim else { return Ok(()) };
     let Applied::Claimed(token, stored) = claim.await? else { return Ok(()) };
     let write = Record::of(&key, stored.as_deref()).and_then(|mut record| {
-        complete(service, &key, &mut record)?;
-        rewrite(&record).map_err(|status| status.message)
+        match complete(service, &key, &mut record) {
+            Ok(_) => rewrite(&record).map(Some).map_err(|status| status.message),
+            // An index fails, which `find_unindexed` reports.
+            Err(_) if (service.is_readable)(service, &record) => Ok(None),
+            Err(why) => Err(why),
+        }
     });
     let written = match write {
-        Ok(write) => service.queue.run(&key, Action::Write(token, write)).await.map(drop),
+        Ok(None) => Ok(()),
+        Ok(Some(write)) => service.queue.run(&key, Action::Write(token, write)).await.map(drop),
         Err(why) => {
             service.status.set_unreadable(&key, Some(&why));
             Ok(())

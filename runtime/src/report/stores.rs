@@ -48,6 +48,14 @@ pub(crate) struct StoreReport {
     pub(crate) is_paused: bool,
     /// The indexes that some records lack.
     pub(crate) incomplete_indexes: Vec<String>,
+    /// Some entities for which an index fails, so that a backfill cannot end, with the reasons.
+    pub(crate) unindexed: BTreeMap<String, String>,
     /// The indexes whose function has changed, each with an entity that shows it.
     pub(crate) changed_indexes: BTreeMap<String, String>,
+}
+
+impl StoreReport {
+    /// What to do about an entity in [`unindexed`](Self::unindexed).
+    pub(crate) const UNINDEXED_REMEDY: &str =
+        "change or delete that entity, or deploy an index that accepts it";
 }

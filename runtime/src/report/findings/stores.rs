@@ -61,6 +61,13 @@ fn of_store(node: &str, service: &str, store: &StoreReport) -> Vec<Finding> {
 fn of_backfill(node: &str, service: &str, store: &StoreReport) -> Option<Finding> {
     store.incomplete_indexes.first()?;
     let indexes = list(store.incomplete_indexes.iter().map(String::as_str));
+    if let Some((first, why)) = store.unindexed.first_key_value() {
+        let keys = list(store.unindexed.keys().map(String::as_str));
+        let what = format!(
+            "{node} cannot find entities of {service} by {indexes}, because it cannot index {keys}; for {first}, {why}"
+        );
+        return Some(warning("index_blocked", service, what, StoreReport::UNINDEXED_REMEDY).error());
+    }
     let what = format!("{node} cannot find entities of {service} by {indexes} until a backfill ends");
     let advice = "wait; all instances need the index, and all entities must be readable";
     Some(warning("index_incomplete", service, what, advice))

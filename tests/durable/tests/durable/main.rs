@@ -6,6 +6,7 @@
 
 mod evolution;
 mod histories;
+mod indexes;
 mod loading;
 mod lookups;
 mod once;
