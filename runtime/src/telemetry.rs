@@ -257,7 +257,7 @@ impl Telemetry {
     /// Whether a call that ran for this time is retained as a slow one.
     #[inline]
     pub(crate) fn is_slow(&self, since: Instant, until: Instant) -> bool {
-        self.recorder().is_some_and(|recorder| recorder.is_slow(until.saturating_duration_since(since)))
+        self.recorder().is_some_and(|recorder| recorder.is_slow(since, until))
     }
 
     /// Reports the failure of a call whose trace was not retained.

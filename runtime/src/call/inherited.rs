@@ -288,15 +288,6 @@ impl Inherited {
         self.observer = observer;
     }
 
-    /// Removes the observer, so that another can wrap it.
-    pub(crate) fn take_observer(&mut self) -> Option<Box<dyn Observer>> {
-        self.observer.take()
-    }
-
-    pub(crate) fn set_observer(&mut self, observer: Box<dyn Observer>) {
-        (self.observer, self.current.is_observed) = (Some(observer), true);
-    }
-
     #[inline]
     pub(crate) fn observes_one_call(&self) -> bool {
         self.observer.as_ref().is_some_and(|observer| !observer.is_reusable())

@@ -186,7 +186,7 @@ impl ServiceState {
         let (runner, now) = (&mut self.runner, Instant::now());
         let Some(batch) = runner.inbox.take(now) else { return Ok(()) };
         let buffer = runner.run(batch.in_scope_of(&runner.core), now).await?;
-        if runner.inbox.finish(buffer, runner.last_method, Instant::now()) {
+        if runner.inbox.finish(buffer, runner.last_method, runner.ended_at.unwrap_or_else(Instant::now)) {
             // Continue in a new message, so that other messages are handled before the next batch.
             let _is_delivered = actor.cast(ServiceMessage::Work);
         }

@@ -14,7 +14,7 @@ use crate::{
         AnyCall, CallScope, Conditions, Contract, OneWays, ServiceCore,
         incoming::encoded_sends::EncodedSends, replies::reply::unanswered,
     },
-    telemetry::{HandlerObserver, QueuedCall},
+    telemetry::{HandlerObserver, QueuedCall, history::Sample},
 };
 
 /// Maximum calls in a batch. An actor processes one batch per message. A run of undecoded one-way sends may
@@ -125,8 +125,9 @@ impl Batch {
     }
 
     /// Reports the start of a call's handler to telemetry, and sets the limits that its nested calls inherit.
+    /// Returns the sample, if the history measures the call.
     #[inline]
-    pub(crate) fn begin(&self, envelope: &Envelope, inherited: &mut Inherited) {
+    pub(crate) fn begin(&self, envelope: &Envelope, inherited: &mut Inherited) -> Option<Sample> {
         let core = &self.scope.core;
         let handler = envelope.method().map(|method| {
             let (service, at) = (core.service_address(), core.address());
@@ -143,7 +144,7 @@ impl Batch {
         if self.may_be_observed() || !envelope.conditions.head.trace.is_undecided() {
             self.begin_observed(envelope, inherited);
         }
-        core.count_start(envelope.method_number(), &self.queued_at, inherited);
+        core.count_start(envelope.method_number(), &self.queued_at)
     }
 
     /// Whether telemetry may need to observe untraced calls.

@@ -37,7 +37,10 @@ use crate::{
         load::Shedder,
     },
     task::{self, Tasks},
-    telemetry::{QueuedCall, ServiceTelemetry, Trace, history::MethodHistories},
+    telemetry::{
+        QueuedCall, ServiceTelemetry, Trace,
+        history::{MethodHistories, Sample},
+    },
     time::rate_limit::RateLimit,
     wire::{head::Head, unread::Unread},
 };
@@ -59,6 +62,8 @@ pub struct Context {
     pub(crate) queued_at: Instant,
     /// When the handler has started. `None` for one-way sends and jobs.
     pub(crate) started_at: Option<Instant>,
+    /// Set if the history measures the call, which ends when this is replaced or dropped.
+    pub(crate) sample: Option<Sample>,
 }
 
 /// The properties of a call other than its arguments.
@@ -158,7 +163,13 @@ pub(super) struct EntityActivation {
 
 impl Context {
     pub(crate) const fn new(scope: Arc<CallScope>, queued_at: Instant) -> Self {
-        Self { scope, conditions: Conditions::one_way(Head::USUAL), queued_at, started_at: None }
+        Self {
+            scope,
+            conditions: Conditions::one_way(Head::USUAL),
+            queued_at,
+            started_at: None,
+            sample: None,
+        }
     }
 
     /// Returns the authenticated caller: the peer at the other end of the session, this node itself, or a CLI

@@ -5,35 +5,27 @@ use std::sync::Arc;
 use tokio::time::Instant;
 
 use crate::{
-    call::{
-        Failure, Reason,
-        inherited::{FinishedHandler, Inherited},
-    },
+    call::{Failure, Reason, inherited::FinishedHandler},
     report::history::Side,
     service::ServiceCore,
     telemetry::{
         MethodName,
-        history::{KeySketch, SampledHandler, Series},
+        history::{KeySketch, Sample, Series},
     },
 };
 
 impl ServiceCore {
     /// Counts a call whose handler starts, and measures it if it is a sample.
     #[inline]
-    pub(super) fn count_start(&self, method: usize, queued_at: &Instant, inherited: &mut Inherited) {
-        if !self.history.skips(method) {
-            self.sample(method, *queued_at, inherited);
-        }
+    pub(super) fn count_start(&self, method: usize, queued_at: &Instant) -> Option<Sample> {
+        if self.history.skips(method) { None } else { self.sample(method, *queued_at) }
     }
 
     #[cold]
-    fn sample(&self, method: usize, queued_at: Instant, inherited: &mut Inherited) {
-        if let Some(series) = self.history.for_sample(method, &|| self.find_series(method)) {
-            let is_one_way = self.methods.get(method).is_some_and(|method| method.one_way);
-            let sample = if is_one_way { series.sample_send(queued_at) } else { series.sample(queued_at) };
-            let observer = inherited.take_observer();
-            inherited.set_observer(Box::new(SampledHandler { sample, observer }));
-        }
+    fn sample(&self, method: usize, queued_at: Instant) -> Option<Sample> {
+        let series = self.history.for_sample(method, &|| self.find_series(method))?;
+        let is_one_way = self.methods.get(method).is_some_and(|method| method.one_way);
+        Some(if is_one_way { series.sample_send(queued_at) } else { series.sample(queued_at) })
     }
 
     /// Counts the call of a handler that has failed.

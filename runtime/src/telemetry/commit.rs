@@ -90,7 +90,7 @@ fn recorded_span(call: &QueuedCall<'_>) -> Option<Span> {
 impl LateCommit {
     fn store_if_slow(&self, status: Status) {
         let now = Instant::now();
-        if !self.recorder.is_slow(now.saturating_duration_since(self.queued_at)) {
+        if !self.recorder.is_slow(self.queued_at, now) {
             return;
         }
         let call = LateCall {

@@ -8,7 +8,6 @@ mod findings;
 mod keys;
 mod marks;
 mod methods;
-mod sampled;
 mod sampler;
 mod series;
 
@@ -33,7 +32,6 @@ use keys::BusyKeys;
 pub(crate) use keys::KeySketch;
 use marks::Marks;
 pub(crate) use methods::MethodHistories;
-pub(crate) use sampled::SampledHandler;
 pub(crate) use series::{Sample, Series};
 use series::{SeriesName, SeriesTable};
 

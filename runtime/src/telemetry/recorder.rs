@@ -17,6 +17,7 @@ mod store;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 use tracing::Level;
 
 use bucket::Bucket;
@@ -33,7 +34,7 @@ use store::TraceStore;
 
 use crate::{
     call::inherited::{self, Traced},
-    config::Config,
+    config::{Config, deadline_after},
     random::Random,
     telemetry::{
         moment::Moment,
@@ -135,10 +136,10 @@ impl Recorder {
         }
     }
 
-    /// Whether a call that took this long is notable.
+    /// Whether a call that ran for this time is notable. Adding to an instant is cheaper than subtracting two.
     #[inline]
-    pub(crate) fn is_slow(&self, took: Duration) -> bool {
-        took >= self.slow
+    pub(crate) fn is_slow(&self, since: Instant, until: Instant) -> bool {
+        until >= deadline_after(since, self.slow)
     }
 
     /// Decides whether work without a caller, such as a reminder, starts a recorded trace.
@@ -195,7 +196,7 @@ impl Recorder {
             let code = span.text(names::ERROR_CODE).unwrap_or_default();
             return Some(Class::new(&[&span.name, status.code(), &code], &span.detail));
         }
-        if span.is_root && self.is_slow(span.took) {
+        if span.is_root && span.took >= self.slow {
             // Calls that are far slower than the usual slow ones are a shape of their own.
             let shape = span.took.as_millis().max(1).ilog2().into();
             return Some(Class { shape, ..Class::new(&[&span.name, "slow"], "") });

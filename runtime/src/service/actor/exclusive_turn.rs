@@ -81,12 +81,16 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
     let mut one_way = StartedOneWays::new(&scope);
     // The deadline, retry budget and trace that a handler's nested calls inherit.
     let mut inherited = Inherited::new(None, Allowance::USUAL);
-    let mut ended_at = None;
-    while let Some(method) = taken.next_method(true, ended_at) {
+    let mut ended_at = taken.now;
+    loop {
+        taken.now = ended_at;
+        let Some(method) = taken.next_method(true) else { break };
         let number = taken.enter_next(&mut context, &mut inherited);
         let is_one_way = method.one_way;
-        let can_share_context =
-            is_one_way && !inherited.observes_one_call() && !taken.batch.observes_each_call();
+        let can_share_context = is_one_way
+            && context.sample.is_none()
+            && !inherited.observes_one_call()
+            && !taken.batch.observes_each_call();
         let mut turn =
             ExclusiveTurn { taken, one_way: &mut one_way, context: &context, method, blocking: None };
         let (service, context) = (&mut *service, &context);

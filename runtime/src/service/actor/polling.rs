@@ -16,7 +16,7 @@ use crate::{
 
 /// Polls a handler. An error means that it has panicked.
 ///
-/// A call with a reply ends with a clock read, whose result is returned so that the next call needs none. One-way
+/// A call with a reply ends with a clock read, whose result is returned so that what follows needs none. One-way
 /// sends have no clock reads, so they only count as slow if their handler has waited.
 #[inline]
 pub(super) fn poll_handler(

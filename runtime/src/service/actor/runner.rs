@@ -58,6 +58,8 @@ pub(crate) struct CallRunner {
     pub(super) keyed: Option<KeyedCalls>,
     /// The method of the last call of the last batch.
     pub(super) last_method: usize,
+    /// When that call has ended, if its handler has read the clock.
+    pub(super) ended_at: Option<Instant>,
     /// When dropped, signals the loss of the state to watchers.
     _loss: StateLoss,
 }
@@ -82,6 +84,7 @@ impl CallRunner {
             spare_future: None,
             keyed: None,
             last_method: 0,
+            ended_at: None,
             _loss: loss,
         }
     }
@@ -105,6 +108,7 @@ impl CallRunner {
                 self.run_exclusive(&mut taken, method).await?;
             } else if let Some(placed) = self.place_in_parallel(&mut taken)? {
                 placed.await;
+                taken.now = None;
             } else {
                 taken = self.run_shared(taken)?;
             }
@@ -113,7 +117,7 @@ impl CallRunner {
             // Return the remaining calls to the queue, to run on the next state.
             taken.hand_back();
         }
-        self.last_method = taken.last_method;
+        (self.last_method, self.ended_at) = (taken.last_method, taken.now);
         Ok(std::mem::take(&mut taken.batch.calls))
     }
 
@@ -193,6 +197,7 @@ impl CallRunner {
     ) -> Result<(), ActorProcessingErr> {
         if self.must_wait_for_handlers() {
             taken.hand_back();
+            taken.now = None;
             let waiting = Box::pin(self.wait_for_handlers(next).map(Ok));
             time_limit::apply(&taken.batch.scope.core, waiting).await?;
         }

@@ -77,10 +77,10 @@ pub(super) fn run<C: Serve<S>, S>(
             }
             is_state_intact
         };
-        let (mut is_state_intact, mut ended_at) = (true, None);
+        let mut is_state_intact = true;
         // The deadline, retry budget and trace that a handler's nested calls inherit.
         let mut inherited = Inherited::new(None, Allowance::USUAL);
-        while is_state_intact && let Some(method) = taken.next_method(false, ended_at) {
+        while is_state_intact && let Some(method) = taken.next_method(false) {
             one_way.started += u64::from(method.one_way);
             taken.enter_next(&mut context, &mut inherited);
             let mut handler = pin!(C::shared(service, &context, taken.take_entered().into_typed::<C>()));
@@ -91,7 +91,7 @@ pub(super) fn run<C: Serve<S>, S>(
             if let Poll::Ready(returned) = first {
                 inherited.end();
                 is_state_intact = finish_call(returned.is_some(), &context, &mut one_way);
-                ended_at = returned.flatten();
+                taken.now = returned.flatten();
                 continue;
             }
             one_way.report_handled();

@@ -27,8 +27,8 @@ pub(super) struct TakenBatch {
     pub(super) is_split: bool,
     /// The method of the call that started last.
     pub(super) last_method: usize,
-    /// When that call started, unless it is a one-way send.
-    started_at: Option<Instant>,
+    /// The latest clock reading, unless a handler has run or the actor has waited since.
+    pub(super) now: Option<Instant>,
 }
 
 impl TakenBatch {
@@ -41,7 +41,7 @@ impl TakenBatch {
             is_unstarted: true,
             is_split: false,
             last_method: 0,
-            started_at: None,
+            now: Some(now),
         }
     }
 
@@ -62,6 +62,7 @@ impl TakenBatch {
         let mut split = Self::new(Arc::clone(&self.inbox), batch, self.taken_at);
         split.is_unstarted = false;
         split.is_split = true;
+        (self.now, split.now) = (None, None);
         split
     }
 
@@ -102,14 +103,9 @@ impl TakenBatch {
 
     /// Returns the method of the next runnable call. Returns `None` if that method's receiver (`&mut self` or
     /// `&self`) does not match `is_exclusive`, or if the call does not hold its key yet. Rejects and skips
-    /// calls that are cancelled or expired, or whose caller has too many unread responses. `now` is the time, if
-    /// the previous handler has just read it.
+    /// calls that are cancelled or expired, or whose caller has too many unread responses.
     #[inline]
-    pub(super) fn next_method(
-        &mut self,
-        is_exclusive: bool,
-        now: Option<Instant>,
-    ) -> Option<&'static Method> {
+    pub(super) fn next_method(&mut self, is_exclusive: bool) -> Option<&'static Method> {
         loop {
             self.next_call()?;
             let next = self.batch.calls.front()?;
@@ -121,10 +117,9 @@ impl TakenBatch {
                 return None;
             }
             self.slots_to_release += 1;
-            // The first call starts when the batch is dequeued, so it needs no clock read.
-            let known_time = std::mem::take(&mut self.is_unstarted).then_some(self.taken_at).or(now);
-            self.started_at = (!method.one_way).then(|| known_time.unwrap_or_else(Instant::now));
-            match self.started_at.and_then(|now| self.reason_to_skip(next, now)) {
+            self.is_unstarted = false;
+            self.now = (!method.one_way).then(|| self.now.unwrap_or_else(Instant::now));
+            match self.now.and_then(|now| self.reason_to_skip(next, now)) {
                 None => return Some(method),
                 Some(failure) => self.refuse_next(failure),
             }
@@ -136,11 +131,11 @@ impl TakenBatch {
     /// Returns the method index.
     #[inline]
     pub(super) fn enter_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> usize {
-        self.batch.begin(self.batch.calls.front().expect("there is a next call"), inherited);
+        context.sample = self.batch.begin(self.batch.calls.front().expect("there is a next call"), inherited);
         let next = self.batch.calls.front_mut().expect("there is a next call");
         context.renew(
             std::mem::replace(&mut next.conditions, Conditions::one_way(Head::USUAL)),
-            self.started_at,
+            self.now.take(),
         );
         self.last_method = next.method_number();
         self.last_method

@@ -76,7 +76,7 @@ pub(super) struct LateLimit {
 impl Recorder {
     /// Whether a call with this status and start deserves a [late span](Self::store_late).
     pub(crate) fn is_notable(&self, status: Status, since: Instant) -> bool {
-        status != Status::Ok || self.is_slow(since.elapsed())
+        status != Status::Ok || self.is_slow(since, Instant::now())
     }
 
     /// Stores the span of a notable call, subject to a rate limit. `describe` adds its attributes. Returns the
