@@ -1,5 +1,6 @@
 //! `workflow.NAME`: the companion that shows runs to operators. It reads the store, and activates no run.
 
+mod search;
 mod stored;
 mod views;
 
@@ -17,16 +18,22 @@ use qmesh::{
 };
 use serde_json::Value;
 
-pub(crate) use self::stored::STATUS_INDEX;
-use self::stored::{Listed, Stored, unavailable};
+pub(crate) use self::search::{ATTRIBUTE_INDEX, STATUS_INDEX, attribute_value};
+use self::{
+    search::{Filter, Found, Listed},
+    stored::{Stored, unavailable},
+};
 use crate::{
     contract::{RunInfo, RunStatus, RunsClient},
     entity::RunState,
+    instances,
     metrics::Counters,
+    settings::Settings,
+    sweep::Sweeper,
     value,
 };
 
-/// Maximum runs in one page of `list`.
+/// Maximum runs in one page of `list` or `search`.
 const LISTED_MAX: usize = 200;
 /// Maximum runs of one status that are counted.
 const COUNTED_MAX: usize = 1000;
@@ -65,18 +72,30 @@ pub(crate) trait Admin {
     async fn inspect(&self, cx: &Context, request: Request) -> Result<View, Status>;
     #[idempotent]
     async fn findings(&self, cx: &Context) -> Result<Vec<Finding>, Status>;
+    /// Like `list`, for the runs that match a filter. A page may be empty before the end.
+    #[idempotent]
+    async fn search(&self, filter: Filter, after: Option<String>) -> Result<Found, Status>;
+    /// Calls the run's `resume`, if the caller may.
+    async fn resume(&self, cx: &Context, id: String, from: Option<String>) -> Result<String, Status>;
 }
 
 pub(crate) fn server(
     workflow: &'static str,
     catalog: Arc<Catalog<RunState>>,
+    settings: Arc<Settings>,
 ) -> Server<AdminContract, Stored> {
-    AdminServer::new(move || Stored { workflow, catalog: Arc::clone(&catalog) })
-        .named(format!("workflow.{workflow}"))
+    let stored = Stored { workflow, catalog, settings };
+    let version = stored.settings.version.to_string();
+    AdminServer::new(move || stored.clone())
+        .named(instances::companion(workflow))
+        .version(version)
         .inspection(Inspection::shared("Workflows"))
         .authorize(|caller, _, _| if caller.is_external() { Decision::Deny } else { Decision::Allow })
         .started(async |stored: &mut Stored, cx: &Context| {
-            let stored = stored.clone();
+            let (stored, node) = (stored.clone(), cx.node_ref());
+            let Stored { workflow, catalog, settings } = stored.clone();
+            let sweeper = Sweeper { workflow, catalog, settings };
+            cx.supervise("sweep", move || sweeper.clone().run(node.clone()));
             let counters = Counters::of(&cx.node_ref(), stored.workflow);
             cx.supervise("metrics", move || count_blocked(stored.clone(), Arc::clone(&counters)));
         })
@@ -86,7 +105,7 @@ async fn count_blocked(stored: Stored, counters: Arc<Counters>) {
     loop {
         tokio::time::sleep(COUNT_INTERVAL).await;
         // The runtime reports a store that fails, and the gauge keeps its value meanwhile.
-        if let Ok(ids) = stored.ids(Some(RunStatus::Blocked), "", COUNTED_MAX).await {
+        if let Ok(ids) = stored.ids(&Filter::of_status(Some(RunStatus::Blocked)), "", COUNTED_MAX).await {
             counters.blocked.store(ids.len() as u64, Relaxed);
         }
     }
@@ -94,7 +113,7 @@ async fn count_blocked(stored: Stored, counters: Arc<Counters>) {
 
 impl Admin for Stored {
     async fn list(&self, status: Option<RunStatus>, after: Option<String>) -> Result<Vec<Listed>, Status> {
-        self.runs(status, after.unwrap_or_default(), LISTED_MAX).await
+        self.runs(&Filter::of_status(status), after.unwrap_or_default(), LISTED_MAX).await
     }
 
     async fn status(&self, id: String) -> Result<RunInfo, Status> {
@@ -138,20 +157,34 @@ impl Admin for Stored {
         reply(self.client(cx, &id)?.retry().await)
     }
 
+    async fn search(&self, filter: Filter, after: Option<String>) -> Result<Found, Status> {
+        self.scan(&filter, after.unwrap_or_default(), LISTED_MAX).await
+    }
+
+    async fn resume(&self, cx: &Context, id: String, from: Option<String>) -> Result<String, Status> {
+        // The console's form sends an empty field.
+        reply(self.client(cx, &id)?.resume(from.filter(|from| !from.is_empty())).await)
+    }
+
     async fn inspect(&self, cx: &Context, request: Request) -> Result<View, Status> {
-        let status = match request.segments()[..] {
+        let filter = match request.segments()[..] {
             ["run", id] => {
                 cx.admit(cx.service(), "export")?;
                 return views::run(self, &request, id, value::unix_ms(cx.node_ref().now())).await;
             }
-            ["status", status] => {
-                Some(value::from_json(&status.into()).map_err(|_unknown| request.not_found())?)
+            ["status", status] => Filter::of_status(Some(
+                value::from_json(&status.into()).map_err(|_unknown| request.not_found())?,
+            )),
+            ["attribute", attribute] => {
+                let hint = || Status::new(Code::InvalidArgument, "write an attribute as NAME=VALUE");
+                let (name, value) = attribute.split_once('=').ok_or_else(hint)?;
+                Filter { attributes: [(name.to_owned(), value.to_owned())].into(), ..Filter::default() }
             }
-            [] => None,
+            [] => Filter::default(),
             _ => return Err(request.not_found()),
         };
         cx.admit(cx.service(), "list")?;
-        views::list(self, &request, status).await
+        views::list(self, &request, &filter).await
     }
 
     async fn findings(&self, cx: &Context) -> Result<Vec<Finding>, Status> {
@@ -160,7 +193,7 @@ impl Admin for Stored {
             ("workflow_blocked", RunStatus::Blocked, Duration::ZERO),
             ("workflow_retrying", RunStatus::Retrying, RETRYING_REPORTED),
         ] {
-            let mut runs = self.runs(Some(status), String::new(), LISTED_MAX).await?;
+            let mut runs = self.runs(&Filter::of_status(Some(status)), String::new(), LISTED_MAX).await?;
             let at_least = if runs.len() == LISTED_MAX { "at least " } else { "" };
             runs.retain(|it| age.is_zero() || value::later(it.run.since_ms, age) <= now);
             let Some(Listed { id, run }) = runs.first() else { continue };

@@ -1,26 +1,37 @@
 //! Tries steps and calls until they have an outcome.
 
-use std::{fmt, future::pending, panic::AssertUnwindSafe, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{
+    fmt,
+    future::{pending, poll_fn},
+    panic::AssertUnwindSafe,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::Poll,
+    time::Duration,
+};
 
 use bytes::Bytes;
-use futures_util::{
-    FutureExt as _,
-    future::{BoxFuture, OptionFuture},
-};
-use qmesh::{Backoff, HumanDuration, server::panic_message};
-use tokio::{sync::OwnedSemaphorePermit, time::timeout};
+use futures_util::{FutureExt as _, future::BoxFuture};
+use qmesh::{Backoff, HumanDuration, Reason, server::panic_message};
+use serde::{Serialize, de::DeserializeOwned};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    crashes::Isolation,
+    execution::Execution,
+    heartbeats::{CHECKPOINT_BYTES_MAX, Heartbeats},
+    ids,
     journal::Outcome,
+    limit::Limit,
     operation::{Operation, Scope},
+    permits::{Claimant, Permit},
     stop::{Cause, Stop, shortened},
     value::{self, VALUE_BYTES_MAX},
 };
 
 /// The default delay after a failed attempt.
 const ATTEMPT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(1));
-/// The default timeout for one attempt of a step.
+/// The default timeout for one attempt of a step without heartbeats.
 const STEP_TIMEOUT: Duration = Duration::from_mins(5);
 /// How long a call is repeated while its outcome is unknown. A receiver recognizes a repeat for 24 hours.
 const UNKNOWN_MAX: Duration = Duration::from_hours(23);
@@ -35,6 +46,7 @@ pub struct Attempt {
     /// Counts from 1. An attempt that a crash or a move has interrupted is repeated with the same number.
     pub number: u32,
     cancelled: CancellationToken,
+    heartbeats: Arc<Heartbeats>,
 }
 
 /// The body of a step. The inner error means that its result cannot be encoded.
@@ -44,13 +56,38 @@ pub(crate) type Body<'a> =
 pub(crate) struct Policy {
     pub(crate) attempts: u32,
     pub(crate) backoff: Backoff,
-    pub(crate) timeout: Duration,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) heartbeat_timeout: Option<Duration>,
     pub(crate) concurrency: Option<usize>,
+    pub(crate) limits: Vec<Limit>,
 }
 
+/// What an attempt holds while it runs.
+struct Admission {
+    _permit: Option<Permit>,
+    isolation: Option<Isolation>,
+}
+
+/// Counts an attempt as running.
+struct Running<'a>(&'a Execution);
+
+/// Counts an operation as waiting for a permit.
+struct Queued<'a>(Operation<'a>, Claimant);
+
 impl Policy {
-    pub(crate) const DEFAULT: Self =
-        Self { attempts: u32::MAX, backoff: ATTEMPT_BACKOFF, timeout: STEP_TIMEOUT, concurrency: None };
+    pub(crate) const DEFAULT: Self = Self {
+        attempts: u32::MAX,
+        backoff: ATTEMPT_BACKOFF,
+        timeout: None,
+        heartbeat_timeout: None,
+        concurrency: None,
+        limits: Vec::new(),
+    };
+
+    fn attempt_timeout(&self) -> Duration {
+        let default = if self.heartbeat_timeout.is_some() { Duration::MAX } else { STEP_TIMEOUT };
+        self.timeout.unwrap_or(default)
+    }
 }
 
 impl Attempt {
@@ -61,6 +98,28 @@ impl Attempt {
     /// Cancel safe.
     pub async fn cancelled(&self) {
         self.cancelled.cancelled().await;
+    }
+
+    /// Reports that the attempt is [alive](crate::Step::heartbeat_timeout), and how far it has got. The checkpoint is
+    /// stored at most once a second, so after a crash the next attempt may get an earlier one.
+    ///
+    /// # Errors
+    /// The checkpoint cannot be encoded, or exceeds 16 KiB. The error is [permanent](Stop::permanent).
+    pub fn heartbeat(&self, checkpoint: &impl Serialize) -> Result<(), Stop> {
+        let encoded = value::encode(checkpoint);
+        let encoded = encoded.and_then(|it| value::check_size(it.len(), CHECKPOINT_BYTES_MAX).map(|()| it));
+        let invalid = |why| Stop::permanent(format_args!("the checkpoint cannot be stored: {why}"));
+        self.heartbeats.beat(encoded.map_err(invalid)?);
+        Ok(())
+    }
+
+    /// The checkpoint of the step's latest [heartbeat](Self::heartbeat), also from an earlier attempt.
+    ///
+    /// # Errors
+    /// The checkpoint is no `T`.
+    pub fn checkpoint<T: DeserializeOwned>(&self) -> Result<Option<T>, Stop> {
+        let checkpoint = self.heartbeats.checkpoint().map(|it| value::decode(&it)).transpose();
+        Ok(checkpoint.map_err(|why| format!("the checkpoint does not fit its type: {why}"))?)
     }
 }
 
@@ -74,34 +133,14 @@ impl Operation<'_> {
     pub(crate) async fn step(self, scope: &Scope, policy: &Policy, mut body: Body<'_>) -> Outcome {
         if self.read(|entry| entry.unknown_since.is_some()) {
             self.replayed().await;
-            self.update(|entry| entry.resumptions = entry.resumptions.saturating_add(1));
+            if !self.count_interruption(scope).await {
+                return Outcome::cancelled();
+            }
         }
         loop {
-            let Some(_permit) = self.admit(scope, policy).await else { return Outcome::cancelled() };
+            let Some(admission) = self.admit(scope, policy).await else { return Outcome::cancelled() };
             let number = self.read(|entry| entry.failures).saturating_add(1);
-            let attempt = Attempt { id: self.id(), number, cancelled: scope.cancelled.clone() };
-            let running = AssertUnwindSafe(async { body(attempt).await }).catch_unwind();
-            let running = async {
-                let ended = scope.lost.run_until_cancelled(timeout(policy.timeout, running)).await;
-                self.update(|entry| entry.unknown_since = None);
-                match ended {
-                    Some(Ok(Ok(Ok(Ok(value))))) => Outcome::Value(value),
-                    Some(Ok(Ok(Ok(Err(why))))) => {
-                        self.block(format!("its result cannot be stored: {why}")).await
-                    }
-                    Some(Ok(Ok(Err(stop)))) => Outcome::Stopped(stop),
-                    Some(Ok(Err(panic))) => {
-                        self.block(format!("it panicked ({}); repair the cause", panic_message(&*panic)))
-                            .await
-                    }
-                    Some(Err(_elapsed)) => {
-                        let why = format!("it timed out after {}", HumanDuration(policy.timeout));
-                        Outcome::Stopped(Stop::new(Cause::Timeout, why))
-                    }
-                    None => Outcome::cancelled(),
-                }
-            };
-            match self.attempt(Box::pin(running)).await {
+            match self.attempt(Box::pin(self.run_body(&mut body, admission, scope, policy))).await {
                 Outcome::Stopped(_) if scope.cancelled.is_cancelled() => return Outcome::cancelled(),
                 Outcome::Stopped(stop) if stop.cause != Cause::Permanent && number < policy.attempts => {
                     self.back_off(policy, stop.message());
@@ -115,11 +154,55 @@ impl Operation<'_> {
         }
     }
 
-    /// Makes the entry's call. Once it may have taken effect, only a response ends it.
+    async fn run_body(
+        self,
+        body: &mut Body<'_>,
+        mut admission: Admission,
+        scope: &Scope,
+        policy: &Policy,
+    ) -> Outcome {
+        let (failures, checkpoint) = self.read(|entry| (entry.failures, entry.checkpoint.clone()));
+        let heartbeats = Arc::new(Heartbeats::new(checkpoint));
+        let attempt = Attempt {
+            id: self.id(),
+            number: failures.saturating_add(1),
+            cancelled: scope.cancelled.clone(),
+            heartbeats: Arc::clone(&heartbeats),
+        };
+        let running = AssertUnwindSafe(async { body(attempt).await }).catch_unwind();
+        let timed_out = |what, time| {
+            Outcome::Stopped(Stop::new(Cause::Timeout, format!("{what} {}", HumanDuration(time))))
+        };
+        let ended = tokio::select! {
+            biased;
+            () = scope.lost.cancelled() => Ok(Outcome::cancelled()),
+            ended = timeout(policy.attempt_timeout(), running) => match ended {
+                Ok(Ok(Ok(Ok(value)))) => Ok(Outcome::Value(value)),
+                Ok(Ok(Ok(Err(why)))) => Err(format!("its result cannot be stored: {why}")),
+                Ok(Ok(Err(stop))) => Ok(Outcome::Stopped(stop)),
+                Ok(Err(panic)) => Err(format!("it panicked ({}); repair the cause", panic_message(&*panic))),
+                Err(_elapsed) => Ok(timed_out("it timed out after", policy.attempt_timeout())),
+            },
+            time = heartbeats.missed(policy.heartbeat_timeout) => Ok(timed_out("it sent no heartbeat for", time)),
+            never = self.store_checkpoints(&heartbeats) => match never {},
+            never = self.end_isolation(admission.isolation.take()) => match never {},
+        };
+        self.store_checkpoint(&heartbeats);
+        self.update(|entry| {
+            (entry.unknown_since, entry.process, entry.is_isolated) = Default::default();
+            (entry.crashes, entry.isolated_crashes) = (0, 0);
+        });
+        match ended {
+            Ok(outcome) => outcome,
+            Err(why) => self.block(why).await,
+        }
+    }
+
+    /// Makes the entry's call. Once it may still take effect, only a response ends it.
     pub(crate) async fn call(self, scope: &Scope, policy: &Policy) -> Outcome {
         loop {
             let unknown_since = self.read(|entry| entry.unknown_since);
-            let Some(_permit) = self.admit(scope, policy).await else { return Outcome::cancelled() };
+            let Some(_admission) = self.admit(scope, policy).await else { return Outcome::cancelled() };
             if unknown_since.is_some_and(|since| value::later(since, UNKNOWN_MAX) < self.execution.now()) {
                 let why = "its outcome has been unknown for 23 hours, so the receiver may no longer recognize a \
                            repeat; check that a repeat is harmless";
@@ -129,7 +212,9 @@ impl Operation<'_> {
                 Outcome::Failure(failure) if !failure.is_key_reused() => failure,
                 outcome => return outcome,
             };
-            if unknown_since.is_none() && failure.outcome() != qmesh::Outcome::Unknown {
+            let has_ended =
+                failure.outcome() != qmesh::Outcome::Unknown || failure.reason() == Reason::Panicked;
+            if unknown_since.is_none() && has_ended {
                 self.update(|entry| entry.unknown_since = None);
                 if self.read(|entry| entry.failures).saturating_add(1) >= policy.attempts {
                     return Outcome::Failure(failure);
@@ -140,10 +225,10 @@ impl Operation<'_> {
     }
 
     async fn send(self) -> Outcome {
-        let (call, failures, rejections) = self.read(|it| (it.call.clone(), it.failures, it.rejections));
+        let id = self.read(|entry| ids::of_call(&self.execution.head, self.number, entry));
+        let (call, failures) = self.read(|it| (it.call.clone(), it.failures));
         let activation = self.execution.activation.as_ref().expect("a replay test stores nothing");
-        let (call, id) =
-            (call.expect("an open call is in the journal"), format!("{}-{rejections}", self.id()));
+        let call = call.expect("an open call is in the journal");
         activation.call(&call, &id, failures).await.map_or_else(Outcome::Failure, Outcome::Response)
     }
 
@@ -155,7 +240,7 @@ impl Operation<'_> {
         // The result that crosses the limit is kept, so that its step need not run again.
         let bytes = self.execution.inner.lock().history.journal.bytes;
         if outcome.bytes() > 0 && bytes / self.execution.room() > self.execution.settings.bytes_max {
-            return self.block(self.execution.journal_is_full()).await;
+            return self.block(self.execution.journal_is_full(self.read(|entry| entry.branch))).await;
         }
         outcome
     }
@@ -169,9 +254,9 @@ impl Operation<'_> {
         self.execution.inner.lock().failing.insert(self.number);
     }
 
-    /// Waits for the backoff and a permit, and stores that an attempt begins. Returns `None` after a cancellation,
+    /// Waits for the backoff and the permits, and stores that an attempt begins. Returns `None` after a cancellation,
     /// unless an earlier attempt has no outcome: that one could take effect after its compensation.
-    async fn admit(self, scope: &Scope, policy: &Policy) -> Option<Option<OwnedSemaphorePermit>> {
+    async fn admit(self, scope: &Scope, policy: &Policy) -> Option<Admission> {
         let uncancelled = self.read(|entry| entry.unknown_since.map(|_| Scope::default()));
         let scope = uncancelled.as_ref().unwrap_or(scope);
         if let Some(until) = self.read(|entry| entry.until) {
@@ -185,15 +270,45 @@ impl Operation<'_> {
             self.update(|entry| entry.until = None);
         }
         self.replayed().await;
-        let permits = |limit| self.execution.settings.permits(self.read(ToString::to_string), limit);
-        let acquiring = OptionFuture::from(policy.concurrency.map(|limit| permits(limit).acquire_owned()));
-        let permit = scope.cancelled.run_until_cancelled(acquiring).await?;
+        self.acquire_tickets(&policy.limits, scope).await.then_some(())?;
+        let permit = match policy.concurrency {
+            Some(limit) => Some(self.acquire_permit(limit, scope).await?),
+            None => None,
+        };
+        let isolation = scope.cancelled.run_until_cancelled(self.isolate()).await?;
         if uncancelled.is_none() {
             self.update(|entry| entry.unknown_since = Some(self.execution.now()));
             self.execution.inner.lock().unsent.insert(self.number);
         }
+        if self.read(|entry| entry.call.is_none()) {
+            let process = Some(self.execution.process.id);
+            self.update(|entry| (entry.process, entry.is_isolated) = (process, isolation.is_some()));
+        }
         self.stored().await;
-        (!scope.cancelled.is_cancelled()).then(|| permit.map(|it| it.expect("the semaphore is never closed")))
+        (!scope.cancelled.is_cancelled()).then_some(Admission { _permit: permit, isolation })
+    }
+
+    /// The run needs no memory while it waits. Returns `None` after a cancellation.
+    async fn acquire_permit(self, limit: usize, scope: &Scope) -> Option<Permit> {
+        let (permits, pool) = (&self.execution.settings.permits, (self.read(ToString::to_string), limit));
+        let queued = Queued(self, self.claimant());
+        let acquiring = poll_fn(|cx| {
+            let is_stopping = {
+                let mut inner = self.execution.inner.lock();
+                inner.queued.insert(self.number);
+                inner.is_stopping
+            };
+            if is_stopping { Poll::Pending } else { permits.poll(&pool, &queued.1, cx.waker()) }
+        });
+        let permit = scope.cancelled.run_until_cancelled(acquiring).await;
+        if permit.is_none() {
+            permits.withdraw(&queued.1);
+        }
+        permit
+    }
+
+    pub(crate) fn claimant(self) -> Claimant {
+        (self.execution.id.clone(), self.number)
     }
 
     /// Runs an attempt in a span of the run's trace, unless the execution is ending.
@@ -211,17 +326,34 @@ impl Operation<'_> {
         if !may_begin {
             return pending().await;
         }
+        let running = Running(execution);
         let span =
             self.read(|it| execution.node.span(format_args!("{} {}", it.kind, it.name), &execution.trace));
         let outcome = match &span {
             Some(span) => span.within(work).await,
             None => work.await,
         };
-        execution.inner.lock().running_attempts -= 1;
+        drop(running);
+        execution.inner.lock().return_tickets(self.number);
         execution.counters.attempts[usize::from(outcome.error().is_some())].fetch_add(1, Relaxed);
         if let Some(mut span) = span.filter(|_| outcome.error().is_some()) {
             span.fail(if let Outcome::Failure(failure) = &outcome { Some(failure) } else { None });
         }
         outcome
+    }
+}
+
+impl Drop for Running<'_> {
+    fn drop(&mut self) {
+        // The driver resets the count before it drops the function.
+        let mut inner = self.0.inner.lock();
+        inner.running_attempts = inner.running_attempts.saturating_sub(1);
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.0.execution.inner.lock().queued.remove(&self.0.number);
+        self.0.execution.settings.permits.detach(&self.1);
     }
 }

@@ -1,5 +1,7 @@
 //! Starts a child with a call, and waits for the report that the child sends through its outbox.
 
+use qmesh::{Code, Status, durable::StoredCall};
+
 use crate::{
     attempts::Policy,
     contract::{RunInfo, RunStatus},
@@ -13,11 +15,13 @@ use crate::{
 /// Maximum children of one name that an instance starts at once, so that a large fan-out does not time out.
 const STARTS_MAX: usize = 256;
 
+/// The id and the start of a child whose first id belongs to another run.
+pub(crate) type Fallback<'a> = &'a (dyn Fn() -> Result<(String, StoredCall), String> + Sync);
+
 impl Operation<'_> {
-    pub(crate) async fn child(self, scope: &Scope) -> Outcome {
+    pub(crate) async fn child(self, scope: &Scope, fallback: Option<Fallback<'_>>) -> Outcome {
         if self.read(|entry| entry.call.is_some()) {
-            let policy = Policy { concurrency: Some(STARTS_MAX), ..Policy::DEFAULT };
-            let started = Box::pin(self.call(scope, &policy)).await;
+            let started = Box::pin(self.start_child(scope, fallback)).await;
             if let Some(why) = started.error() {
                 return self.child_failed(scope, "did not start", why);
             }
@@ -45,6 +49,25 @@ impl Operation<'_> {
             Ok(RunInfo { detail, .. }) => self.child_failed(scope, "did not complete", &detail),
             Err(why) => self.child_failed(scope, "sent an unreadable result", &why),
         }
+    }
+
+    async fn start_child(self, scope: &Scope, fallback: Option<Fallback<'_>>) -> Outcome {
+        let policy = Policy { concurrency: Some(STARTS_MAX), ..Policy::DEFAULT };
+        let started = self.call(scope, &policy).await;
+        let is_taken = matches!(&started, Outcome::Response(response) if response.error.is_some()
+            && value::decode::<Status>(&response.body).is_ok_and(|status| status.code == Code::AlreadyExists));
+        let Some(fallback) = fallback.filter(|_| is_taken && self.read(|entry| entry.rejections == 0)) else {
+            return started;
+        };
+        let (id, call) = match fallback() {
+            Ok(start) => start,
+            Err(why) => return Outcome::Stopped(why.into()),
+        };
+        self.update(|entry| {
+            (entry.call, entry.unknown_since, entry.rejections) = (Some(call.into()), None, 1);
+            entry.child.iter_mut().for_each(|child| child.id.clone_from(&id));
+        });
+        self.call(scope, &policy).await
     }
 
     fn child_failed(self, scope: &Scope, what: &str, why: &str) -> Outcome {

@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     contract::{RunInfo, RunStatus, RunsClient},
+    ids::UNIQUE_KEY_PREFIX,
     value,
 };
 
@@ -87,6 +88,32 @@ impl<I, O> Workflow<I, O> {
         run.client.start(Some(value::to_json(input).map_err(WorkflowError::Value)?)).await?;
         Ok(run)
     }
+
+    /// Stores a [signal](Run::signal) for the run with this id. If there is none, or it has ended, this starts one with
+    /// `input` in the same commit, and the ended run is deleted. The retries of this call store the signal once.
+    ///
+    /// # Errors
+    /// The run waits for another type, or the call has failed.
+    pub async fn signal_with_start<T: Serialize + DeserializeOwned>(
+        self,
+        node: impl Into<NodeRef>,
+        id: &str,
+        input: &I,
+        name: &str,
+        value: &T,
+    ) -> Result<Run<O>, WorkflowError>
+    where
+        I: Serialize + DeserializeOwned,
+    {
+        let run = self.run(node, id);
+        let input = value::to_json(input).map_err(WorkflowError::Value)?;
+        let value = value::to_json(value).map_err(WorkflowError::Value)?;
+        run.client
+            .signal_with_start(Some(input), name, Some(value))
+            .idempotency_key(unique_key(&run.node))
+            .await?;
+        Ok(run)
+    }
 }
 
 impl<I, O> Clone for Workflow<I, O> {
@@ -147,7 +174,7 @@ impl<O: DeserializeOwned> Run<O> {
         value: &T,
     ) -> Result<(), WorkflowError> {
         let signal = self.client.signal(name, Some(value::to_json(value).map_err(WorkflowError::Value)?));
-        Ok(signal.idempotency_key(format!("{:016x}", self.node.random())).await.map(drop)?)
+        Ok(signal.idempotency_key(unique_key(&self.node)).await.map(drop)?)
     }
 
     /// Makes the run stop and compensate. [`result`](Self::result) waits for that.
@@ -156,6 +183,15 @@ impl<O: DeserializeOwned> Run<O> {
     /// The run does not exist or has ended, or the call has failed.
     pub async fn cancel(&self) -> Result<(), WorkflowError> {
         Ok(self.client.cancel().await.map(drop)?)
+    }
+
+    /// Continues a failed run at the operations that have failed, or `from` the operation with this name or number.
+    ///
+    /// # Errors
+    /// The run has not failed, a compensation has undone an earlier operation, or the call has failed.
+    pub async fn resume(&self, from: Option<&str>) -> Result<(), WorkflowError> {
+        let resume = self.client.resume(from.map(str::to_owned));
+        Ok(resume.idempotency_key(unique_key(&self.node)).await.map(drop)?)
     }
 
     /// The run's ordinary client. Use it for call options, an outbox or [`Flow::call`](crate::Flow::call).
@@ -189,6 +225,10 @@ impl<O: DeserializeOwned> Run<O> {
             sleep(backoff.next_delay(self.node.random())).await;
         }
     }
+}
+
+fn unique_key(node: &NodeRef) -> String {
+    format!("{UNIQUE_KEY_PREFIX}{:016x}", node.random())
 }
 
 fn is_transient(failure: &Failure) -> bool {

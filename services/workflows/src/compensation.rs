@@ -1,9 +1,9 @@
-//! Undoes the work of a run, or of the losers of a race. It follows the journal, so a blocked run can be cancelled.
+//! Undoes the work of a run, or of abandoned branches. It follows the journal, so a blocked run can be cancelled.
 
 use crate::{
     attempts::Policy,
     execution::{End, Execution, mismatch},
-    journal::{Kind, Outcome},
+    journal::{Abandoned, Kind, Outcome},
     operation::{Operation, Scope},
     stop::Stop,
 };
@@ -27,7 +27,7 @@ impl Execution {
             let settling = async {
                 match operation.read(|entry| entry.kind) {
                     Kind::Call => operation.check_size(operation.call(&scope, &Policy::DEFAULT).await).await,
-                    Kind::Child => operation.child(&scope).await,
+                    Kind::Child => operation.child(&scope, None).await,
                     _ => Outcome::cancelled(),
                 }
             };
@@ -44,9 +44,9 @@ impl Execution {
         self.compensate(Stop::cancelled()).await
     }
 
-    /// Runs the compensations of the run, or of the branches that have lost a race.
-    pub(crate) async fn undo(&self, race: Option<usize>) {
-        let undos = self.inner.lock().history.journal.undos(race);
+    /// Runs the compensations of the run, or of the abandoned branches of a fork.
+    pub(crate) async fn undo(&self, abandoned: Option<Abandoned>) {
+        let undos = self.inner.lock().history.journal.undos(abandoned);
         for number in undos {
             let operation = Operation { execution: self, number };
             operation.run(Box::pin(operation.undo())).await;
@@ -65,8 +65,9 @@ impl Operation<'_> {
         }
         let step = self.execution.inner.lock().undo_steps.remove(&self.number);
         let Some(step) = step else {
+            self.execution.inner.lock().unreachable_undo = Some(self.number);
             let what = self.read(|entry| format!("the code no longer reaches {entry}"));
-            return self.execution.block(mismatch(what)).await;
+            return self.execution.block(format!("{}, or run `qmesh workflow skip`", mismatch(what))).await;
         };
         match step(self.execution).await {
             Ok(()) => Outcome::Done,
@@ -78,10 +79,9 @@ impl Operation<'_> {
         loop {
             let outcome = self.call(&Scope::default(), &Policy::DEFAULT).await;
             let Some(error) = outcome.error() else { return Outcome::Done };
-            self.update(|entry| entry.unknown_since = None);
+            // A durable receiver repeats its error for the same idempotency key.
+            self.update(|entry| (entry.unknown_since, entry.rejections) = (None, entry.rejections + 1));
             if self.read(|entry| entry.failures).saturating_add(1) >= REJECTED_ATTEMPTS_MAX {
-                // A durable receiver repeats its error for the same idempotency key.
-                self.update(|entry| entry.rejections += 1);
                 return self.block(format!("it failed ({error}); repair the cause")).await;
             }
             self.back_off(&Policy::DEFAULT, error);

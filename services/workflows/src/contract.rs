@@ -1,9 +1,14 @@
 //! The contract that each workflow is served with, under its own name.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use qmesh::{Status, prelude::*};
 use serde_json::Value;
+
+use crate::limit::Exchange;
+
+/// Maximum names among a run's untaken signals. Further ones count under `*`.
+const UNTAKEN_NAMES_MAX: usize = 32;
 
 /// The runs of a workflow. The key is the id of the run.
 #[qmesh::service(name = "workflow.Runs")]
@@ -21,7 +26,7 @@ pub trait Runs {
     async fn terminate(&mut self, cx: &Context) -> Result<RunInfo, Status>;
     /// Tries a blocked run again, or the failing operations of a run without their backoff.
     async fn retry(&mut self, cx: &Context) -> Result<RunInfo, Status>;
-    /// Gives up the compensation that blocks the run, so that the others can follow.
+    /// Gives up the operations that block the run or keep failing, or that hang while it is cancelled or compensating.
     async fn skip(&mut self, cx: &Context) -> Result<RunInfo, Status>;
     /// Describes the run.
     #[idempotent]
@@ -39,6 +44,28 @@ pub trait Runs {
     /// Reports the end of a child. Only for nodes.
     #[internal]
     async fn child_ended(&mut self, cx: &Context, operation: String, child: RunInfo) -> Result<(), Status>;
+    /// Stores a signal. First starts a run with the input, if none has this id or that one has ended.
+    async fn signal_with_start(
+        &mut self,
+        cx: &Context,
+        input: Option<Value>,
+        name: String,
+        value: Option<Value>,
+    ) -> Result<RunInfo, Status>;
+    /// Continues a failed run where it has failed, or `from` the operation with this name or number.
+    async fn resume(&mut self, cx: &Context, from: Option<String>) -> Result<RunInfo, Status>;
+    /// Passes the tickets of a run to the entity of a limit. Only for nodes.
+    #[internal]
+    async fn exchange_tickets(&mut self, cx: &Context, run: String, exchange: Exchange)
+    -> Result<(), Status>;
+    /// Lets the operations with these tickets start. Only for nodes.
+    #[internal]
+    async fn grant_tickets(
+        &mut self,
+        cx: &Context,
+        limiter: String,
+        tickets: Vec<String>,
+    ) -> Result<(), Status>;
 }
 
 /// The state of a run.
@@ -61,6 +88,12 @@ pub struct RunInfo {
     pub progress: Value,
     /// The result of a completed run, or null.
     pub output: Value,
+    /// The attributes by which the run can be found.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub attributes: BTreeMap<String, String>,
+    /// How many signals of each name were left when the run ended, or were taken by a branch that then lost a race.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub untaken_signals: BTreeMap<String, u32>,
 }
 
 /// What a run is doing, or how it has ended.
@@ -71,7 +104,7 @@ pub enum RunStatus {
     /// A step or a call is in progress.
     #[default]
     Running,
-    /// It waits for a time, a signal or a child.
+    /// It waits for a time, a signal, a child or a permit.
     Waiting,
     /// A step, a call or a compensation has failed, and is tried again.
     Retrying,
@@ -97,8 +130,22 @@ pub struct Parent {
     pub(crate) operation: String,
 }
 
+impl RunInfo {
+    pub(crate) fn add_untaken(&mut self, signal: &str) {
+        let has_room =
+            self.untaken_signals.len() < UNTAKEN_NAMES_MAX || self.untaken_signals.contains_key(signal);
+        let count = self.untaken_signals.entry(if has_room { signal } else { "*" }.to_owned()).or_default();
+        *count = count.saturating_add(1);
+    }
+}
+
 impl Parent {
-    /// Whether this is an earlier run with the same id. The id of an operation starts with its run's time.
+    /// The same run, whether it was resumed or not.
+    pub(crate) fn nonce(&self) -> Option<&str> {
+        self.operation.split(['r', '-']).next()
+    }
+
+    /// Whether this is an earlier run with the same id, or the same run before a resumption. The id of an operation starts with its run's time.
     pub(crate) fn precedes(&self, other: &Self) -> bool {
         (&self.workflow, &self.id) == (&other.workflow, &other.id)
             && self.operation.split('-').next() < other.operation.split('-').next()

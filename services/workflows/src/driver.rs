@@ -3,6 +3,7 @@
 use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -17,7 +18,9 @@ use serde_json::Value;
 
 use crate::{
     execution::{End, Execution, mismatch},
+    fingerprint::Hash,
     flow::{Flow, branches::Function},
+    reading::{self, Reading},
     stop::Stop,
     value::{self, Fits},
 };
@@ -28,7 +31,7 @@ const POLLS_MAX: usize = 64;
 /// A workflow's function, without its types.
 pub(crate) struct Program {
     run: Box<dyn Fn(Flow, Value) -> BoxFuture<'static, End> + Send + Sync>,
-    pub(crate) fits_input: Fits,
+    pub(crate) read_input: fn(&Value) -> Result<Reading, String>,
 }
 
 pub(crate) struct Driver {
@@ -52,17 +55,23 @@ impl Program {
         let run = Box::new(move |mut flow: Flow, input: Value| -> BoxFuture<'static, End> {
             let function = function.clone();
             Box::pin(async move {
-                let input = match value::from_json(&input) {
+                let at_first = flow.execution.head.ignored.unwrap_or(usize::MAX);
+                let read = reading::read(&input);
+                let input = match read.and_then(|(input, it)| it.loss.check(at_first).map(|()| input)) {
                     Ok(input) => input,
                     Err(why) => {
                         flow.execution.block(format!("the stored input does not fit its type: {why}")).await
                     }
                 };
-                let result = function.run(&mut flow, input).await.map(|output| value::to_json(&output));
+                let state = Arc::clone(&flow.state);
+                let result = state
+                    .unless_abandoned(pin!(function.run(&mut flow, input)))
+                    .await
+                    .map(|output| value::to_json(&output));
                 conclude(&flow, result, value::fits::<I>).await
             })
         });
-        Self { run, fits_input: value::fits::<I> }
+        Self { run, read_input: |json| reading::read::<I>(json).map(|(_, reading)| reading) }
     }
 }
 
@@ -95,25 +104,61 @@ impl Driver {
     pub(crate) fn replay(execution: &Arc<Execution>, program: &Program) -> Self {
         let wakeup = Arc::new(Wakeup(AtomicBool::new(false), Arc::downgrade(execution)));
         let mut driver = Self { execution: Arc::clone(execution), work: None, wakeup };
-        let (version, own) = (execution.head.info.version, execution.settings.version);
-        let mut inner = execution.inner.lock();
-        inner.history.journal.rewind();
-        if version > own {
+        if let Some(version) = execution.missing_version() {
+            let (mut inner, own) = (execution.inner.lock(), execution.settings.version);
+            inner.history.journal.rewind();
             inner.block(format!("the run has version {version}, and waits for a program newer than {own}"));
             drop(inner);
             return driver;
         }
-        let input = inner.history.input.clone();
+        if !driver.follow_journal(program) && execution.inner.lock().history.journal.lacks_order() {
+            // A replay by cc31c7e8 may have continued the run in its own order.
+            driver.discard_replay();
+            let mut inner = execution.inner.lock();
+            (inner.blocked, inner.order.is_by_branch) = (None, true);
+            drop(inner);
+            driver.follow_journal(program);
+        }
+        driver
+    }
+
+    /// Hands the recorded outcomes to the function, each once it has reacted to the previous one. Returns whether all
+    /// has matched.
+    fn follow_journal(&mut self, program: &Program) -> bool {
+        let execution = Arc::clone(&self.execution);
+        let mut inner = execution.inner.lock();
+        inner.history.journal.rewind();
+        inner.branches = 1;
+        let (input, entries) = (inner.history.input.clone(), inner.history.journal.len());
         drop(inner);
-        driver.work = Some((program.run)(Flow::new(Arc::clone(execution)), input));
-        driver.poll();
+        let lineage = if execution.head.info.restarts == 0 { 0 } else { Hash::of_json(&input).0 };
+        self.work = Some((program.run)(Flow::new(Arc::clone(&execution), lineage), input));
+        loop {
+            // Forks yield after a few branches. Only a future that is no operation could wake itself forever.
+            for _ in 0..POLLS_MAX + entries {
+                self.poll();
+                if self.work.is_none() || !self.is_woken() {
+                    break;
+                }
+            }
+            if self.work.is_none() || !execution.inner.lock().order.release_next() {
+                break;
+            }
+        }
         let mut inner = execution.inner.lock();
         if let Some(next) = inner.history.journal.first_ahead() {
             let what = format!("the code does not reach {}", inner.history.journal[next]);
             inner.block(mismatch(what));
         }
-        drop(inner);
-        driver
+        inner.blocked.is_none()
+    }
+
+    /// Drops the function, and what it has added to the stored run.
+    fn discard_replay(&mut self) {
+        self.drop_work();
+        let (head, mut inner) = (&self.execution.head, self.execution.inner.lock());
+        inner.history.journal.truncate(head.entries);
+        (inner.last, inner.progress, inner.attributes) = (None, None, head.info.attributes.clone());
     }
 
     /// Continues after the replay, up to the first effects, and stages the changes.
@@ -122,11 +167,8 @@ impl Driver {
         let (head, blocked) = (&execution.head, execution.inner.lock().blocked.clone());
         let is_retried = std::mem::take(&mut execution.inner.lock().history.journal.is_retried);
         if blocked.is_some() || head.stop.is_some() {
-            self.drop_work();
-            let mut inner = execution.inner.lock();
-            inner.history.journal.truncate(head.entries);
-            (inner.last, inner.progress) = (None, None);
-            inner.blocked.take_if(|_| head.stop.is_some() || head.is_cancelled);
+            self.discard_replay();
+            execution.inner.lock().blocked.take_if(|_| head.stop.is_some() || head.is_cancelled);
         }
         execution.replayed.cancel();
         if let Some(stop) = head.stop.clone() {
@@ -178,7 +220,7 @@ impl Driver {
             Err(panic) => {
                 Some(format!("the function panicked {}: {}", inner.place(), panic_message(&**panic)))
             }
-            Ok(Poll::Pending) if inner.open.len() < inner.branches => Some(format!(
+            Ok(Poll::Pending) if inner.open.len() + inner.order.len() < inner.branches => Some(format!(
                 "the function awaits a future that is no operation, {}; move it into `flow.step`",
                 inner.place()
             )),
@@ -203,6 +245,7 @@ impl Driver {
             }
             (inner.open, inner.failing, inner.waits, inner.branches, inner.running_attempts) =
                 Default::default();
+            (inner.order, inner.starting, inner.compensating_forks) = Default::default();
         }
         self.work = None;
     }

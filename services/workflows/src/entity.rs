@@ -1,16 +1,30 @@
 //! A run as a durable entity: it starts the function in a task, and stores what that stages.
+//!
+//! The limits and schedules of a workflow are entities of the same service, so that they share its store and backups.
 
 mod handlers;
 mod jobs;
+mod limits;
+mod messages;
+mod repairs;
+mod schedules;
+mod starts;
 
 use std::{
+    borrow::Cow,
     fmt,
     mem::take,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use qmesh::{outside::RateLimit, prelude::*};
+use bytes::Bytes;
+use qmesh::{
+    durable::Catalog,
+    outside::RateLimit,
+    prelude::*,
+    schemars::{JsonSchema, Schema, SchemaGenerator},
+};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -20,8 +34,11 @@ use crate::{
     driver::{Driver, Program},
     execution::{End, Execution},
     head::{Head, History, INPUT_ROW},
+    ids, instances,
     journal::{self, Journal},
+    limiter::Limiter,
     metrics::Counters,
+    schedule::ScheduleState,
     settings::Settings,
     value,
     watchers::Watchers,
@@ -41,20 +58,29 @@ const TURN_RETRY: Duration = Duration::from_millis(100);
 const RECHECK_MIN: Duration = Duration::from_secs(5);
 /// See `RECHECK_MIN`.
 const RECHECK_MAX: Duration = Duration::from_mins(5);
+/// How soon a run that needs a newer program is due again, by which time a newer instance should have its key.
+const YIELD_RECHECK: Duration = Duration::from_secs(1);
+/// How often a run of format 1 is activated while it waits for a permit, since commit cc31c7e8 does not sweep.
+const QUEUED_RECHECK: Duration = Duration::from_mins(1);
 
 /// The dependency of a workflow's server.
 pub(crate) struct Shared {
     pub(crate) program: Program,
     pub(crate) settings: Arc<Settings>,
+    pub(crate) catalog: Arc<Catalog<RunState>>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) log: RateLimit,
 }
 
 /// The state of a run's entity. It only appears in the type of a workflow's server.
-#[derive(Default, Serialize, Deserialize, Describe)]
+#[derive(Default, Serialize, Deserialize)]
 pub struct RunState {
     /// `None` until the run starts.
     pub(crate) run: Option<Head>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    limiter: Option<Limiter>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) schedule: Option<ScheduleState>,
     /// `None` if the run has ended, or its rows are damaged.
     #[serde(skip)]
     execution: Option<Arc<Execution>>,
@@ -63,6 +89,12 @@ pub struct RunState {
     /// The end of the lease, in Unix milliseconds.
     #[serde(skip)]
     lease: u64,
+    /// Whether the run is on its way to a newer instance. Its function does not run, and its status stays.
+    #[serde(skip)]
+    is_yielded: bool,
+    /// Whether this activation has put tickets into its outbox.
+    #[serde(skip)]
+    has_sent_tickets: bool,
 }
 
 impl RunState {
@@ -74,6 +106,11 @@ impl RunState {
         let execution =
             Execution::new(Arc::clone(settings), cx.node_ref(), cx.service(), cx.key(), head, history);
         let execution = Arc::new(Execution { activation: Some(cx.activation()), ..execution });
+        self.is_yielded = execution.missing_version().is_some_and(|version| instances::yield_to(cx, version));
+        if self.is_yielded {
+            (self.execution, self.task) = (Some(execution), None);
+            return self.write(cx);
+        }
         let (mut driver, task) = (Driver::replay(&execution, program), CancellationToken::new());
         driver.resume();
         (self.execution, self.task) = (Some(Arc::clone(&execution)), Some(task.clone().drop_guard()));
@@ -145,12 +182,20 @@ impl RunState {
         cx.put_row(INPUT_ROW, &value::encode_own(&input));
         (head.info.version, head.info.restarts) =
             (execution.settings.version, head.info.restarts.wrapping_add(1));
+        head.ignored = (cx.dependency::<Shared>().program.read_input)(&input).ok().map(|it| it.loss.count);
         head.revision += 1;
+        (head.skipped, head.rejected_keys) = Default::default();
+        if !instances::any_needs_format_1(cx) {
+            head.convert_to_format_2();
+        }
         self.launch(cx, History { input, inbox, journal: Journal::default() });
     }
 
     fn write(&mut self, cx: &Context) {
         let (Some(head), Some(execution)) = (&mut self.run, self.execution.clone()) else { return };
+        if self.is_yielded {
+            return cx.remind_by(REMINDER, cx.node_ref().now() + YIELD_RECHECK);
+        }
         // The lease was at most `LEASE` ahead at the last write, so the clock has been set back since.
         if self.lease > value::later(execution.now(), 2 * LEASE) {
             execution.end_backoffs();
@@ -159,10 +204,13 @@ impl RunState {
         let (is_working, inner, now) = (guard.is_working(), &mut *guard, execution.now());
         let staged = &mut inner.staged;
         head.revision += u64::from(!staged.rows.is_empty());
-        head.messages -= staged.taken_messages.len();
         (head.entries, head.stop) = (staged.summary.entries, staged.summary.stop.clone());
         take(&mut staged.rows).iter().for_each(|(id, row)| cx.put_row(id, row));
-        staged.taken_messages.drain(..).for_each(|id| cx.delete_row(&id));
+        head.is_queued = staged.summary.is_queued;
+        head.info.attributes.clone_from(&staged.summary.attributes);
+        staged.untaken_signals.drain(..).for_each(|name| head.info.add_untaken(&name));
+        write_messages(cx, head, take(&mut staged.messages));
+        self.has_sent_tickets |= limits::send_exchanges(cx, take(&mut staged.exchanges));
         cancel_children(cx, &execution, &inner.history.journal, take(&mut staged.cancelled_children));
         inner.written_revision = staged.summary.revision;
         execution.written.notify_one();
@@ -181,7 +229,9 @@ impl RunState {
             self.lease = value::later(now, LEASE);
         }
         let lease = is_working.then_some(if inner.is_stopping { now } else { self.lease });
-        let (due, progress) = (lease.into_iter().chain(staged.summary.next_at).min(), staged.progress.take());
+        let recheck = (head.is_queued && head.is_format_1()).then(|| value::later(now, QUEUED_RECHECK));
+        let due = lease.into_iter().chain(staged.summary.next_at).chain(recheck).min();
+        let progress = staged.progress.take();
         let may_resume_early = is_working || !inner.failing.is_empty();
         drop(guard);
         match due {
@@ -203,9 +253,20 @@ impl RunState {
         if is_new {
             head.info.since_ms = now;
         }
+        if status == RunStatus::Blocked || status.has_ended() {
+            head.is_queued = false;
+            settings.permits.withdraw_run(cx.key());
+        }
+        if let Some(execution) = self.execution.as_ref().filter(|_| status.has_ended()) {
+            execution.inner.lock().history.inbox.signals().for_each(|name| head.info.add_untaken(name));
+            if !head.info.untaken_signals.is_empty() && log.pass(Instant::now()).is_some() {
+                let (workflow, id, signals) = (cx.service(), cx.key(), &head.info.untaken_signals);
+                tracing::warn!(target: "qmesh::workflow", workflow, id, ?signals, "a run has left signals untaken");
+            }
+        }
         if is_new || has_progress {
             head.revision += 1;
-            watchers.publish::<Self>(cx, head);
+            watchers.publish::<Self>(cx, head, self.has_sent_tickets || head.parent.is_some());
         }
         if status == RunStatus::Blocked {
             let age = Duration::from_millis(now.saturating_sub(head.info.since_ms));
@@ -222,20 +283,24 @@ impl RunState {
             report_to_parent(cx, head);
         }
     }
-
-    /// Ends a run without compensation. Its children are cancelled.
-    fn terminate_now(&mut self, cx: &Context, why: &str) {
-        if let Some(execution) = &self.execution {
-            let journal = &execution.inner.lock().history.journal;
-            cancel_children(cx, execution, journal, journal.open());
-        }
-        self.set_status(cx, RunStatus::Terminated, why.to_owned(), None);
-    }
 }
 
 /// Whether the function runs again: it has restarted, or has completed just as the run accepted a cancellation.
 const fn needs_launch(end: &End, head: &Head) -> bool {
     matches!(end, End::Restarted(_)) || (head.is_cancelled && matches!(end, End::Completed(_)))
+}
+
+/// Writes and deletes the rows of messages.
+fn write_messages(cx: &Context, head: &mut Head, changes: Vec<(String, Option<Bytes>)>) {
+    for (id, row) in changes {
+        if let Some(row) = row {
+            head.messages += 1;
+            cx.put_row(&id, &row);
+        } else {
+            head.messages -= 1;
+            cx.delete_row(&id);
+        }
+    }
 }
 
 fn cancel_children(cx: &Context, execution: &Execution, journal: &Journal, numbers: Vec<usize>) {
@@ -246,7 +311,7 @@ fn cancel_children(cx: &Context, execution: &Execution, journal: &Journal, numbe
         {
             let child = cx.client_named::<RunsClient>(&child.workflow).by_key(&child.id);
             child
-                .cancel_child(execution.operation_id(number))
+                .cancel_child(ids::of_operation(&execution.head, number, entry))
                 .traceparent(execution.trace.clone())
                 .after_commit(cx);
         }
@@ -257,6 +322,18 @@ fn report_to_parent(cx: &Context, head: &Head) {
     if let Some(parent) = &head.parent {
         let run = cx.client_named::<RunsClient>(&parent.workflow).by_key(&parent.id);
         run.child_ended(&parent.operation, head.info.clone()).traceparent(head.trace()).after_commit(cx);
+    }
+}
+
+/// The shape of format 1. A program's `contracts.lock` has it, and must not change with qmesh's own formats, which
+/// every later version reads.
+impl JsonSchema for RunState {
+    fn schema_name() -> Cow<'static, str> {
+        "RunState".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        serde_json::from_str(include_str!("entity/shape.json")).expect("the file has a schema")
     }
 }
 

@@ -20,9 +20,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     contract::RunStatus,
+    crashes::Process,
     head::{Head, History},
-    journal::{BranchId, Entry, Kind},
+    ids,
+    journal::{Abandoned, BranchId, Entry, Journal, Kind, Outcome},
+    limit::{self, Exchanges},
     metrics::Counters,
+    order::Order,
     settings::Settings,
     stop::{Stop, shortened},
     value::{self, NAME_BYTES_MAX},
@@ -41,6 +45,7 @@ pub(crate) struct Execution {
     /// `None` in a replay test.
     pub(crate) activation: Option<Activation>,
     pub(crate) counters: Arc<Counters>,
+    pub(crate) process: Arc<Process>,
     pub(crate) workflow: String,
     pub(crate) id: String,
     /// As of the start of this execution.
@@ -65,7 +70,21 @@ pub(crate) struct Inner {
     pub(crate) undo_steps: BTreeMap<usize, UndoStep>,
     /// The branches without branches of their own. Between two polls, each must be in an open operation.
     pub(crate) branches: usize,
-    pub(crate) open: BTreeSet<usize>,
+    /// How many branches are in their first poll. No operation ends meanwhile, since none could in a replay.
+    pub(crate) starting: usize,
+    /// The operations without an outcome, each with the token that skips it.
+    pub(crate) open: BTreeMap<usize, CancellationToken>,
+    /// The operations with an outcome that a replay has reached.
+    pub(crate) order: Order,
+    /// The open operations that wait for a [permit](crate::permits).
+    pub(crate) queued: BTreeSet<usize>,
+    /// The operations that an operator has given up, and who has done so.
+    pub(crate) skipped: BTreeSet<usize>,
+    pub(crate) skipped_by: String,
+    /// The compensation that blocks the run because its code is gone.
+    pub(crate) unreachable_undo: Option<usize>,
+    /// How many failed forks are undoing their branches.
+    pub(crate) compensating_forks: usize,
     /// The open operations whose last attempt has failed.
     pub(crate) failing: BTreeSet<usize>,
     /// The operations whose attempt is recorded, but has not begun.
@@ -79,7 +98,10 @@ pub(crate) struct Inner {
     pub(crate) blocked: Option<String>,
     pub(crate) stop: Option<Stop>,
     pub(crate) progress: Option<Value>,
+    pub(crate) attributes: BTreeMap<String, String>,
     pub(crate) cancelled_children: Vec<usize>,
+    pub(crate) untaken_signals: Vec<String>,
+    pub(crate) exchanges: Exchanges,
     pub(crate) staged: Staged,
     pub(crate) written_revision: u64,
 }
@@ -89,8 +111,11 @@ pub(crate) struct Inner {
 pub(crate) struct Staged {
     pub(crate) summary: Summary,
     pub(crate) rows: BTreeMap<String, Bytes>,
-    pub(crate) taken_messages: Vec<String>,
+    /// In order. `None` deletes the row.
+    pub(crate) messages: Vec<(String, Option<Bytes>)>,
     pub(crate) cancelled_children: Vec<usize>,
+    pub(crate) untaken_signals: Vec<String>,
+    pub(crate) exchanges: Exchanges,
     pub(crate) progress: Option<Value>,
     pub(crate) end: Option<End>,
     pub(crate) running_attempts: usize,
@@ -106,6 +131,8 @@ pub(crate) struct Summary {
     pub(crate) entries: usize,
     pub(crate) next_at: Option<u64>,
     pub(crate) is_working: bool,
+    pub(crate) is_queued: bool,
+    pub(crate) attributes: BTreeMap<String, String>,
     /// The events that the function has seen.
     pub(crate) events: u64,
 }
@@ -131,10 +158,19 @@ impl Execution {
         if head.is_cancelled {
             cancelled.cancel();
         }
+        let (skipped, skipped_by) = (head.skipped.clone(), head.skipped_by.clone());
+        let inner = Inner {
+            history,
+            skipped,
+            skipped_by,
+            attributes: head.info.attributes.clone(),
+            ..Inner::default()
+        };
         Self {
             settings,
             activation: None,
             counters: Counters::of(&node, workflow),
+            process: Process::of(&node),
             node,
             workflow: workflow.to_owned(),
             id: id.to_owned(),
@@ -146,7 +182,7 @@ impl Execution {
             staged: Notify::new(),
             written: Notify::new(),
             driver: AtomicWaker::new(),
-            inner: Mutex::new(Inner { history, branches: 1, ..Inner::default() }),
+            inner: Mutex::new(inner),
         }
     }
 
@@ -166,20 +202,29 @@ impl Execution {
         self.notify();
     }
 
-    /// An id that no other operation of any run has.
-    pub(crate) fn operation_id(&self, number: usize) -> String {
-        format!("{}-{}-{number}", self.head.nonce, self.head.info.restarts)
+    /// The version that a program needs for this run, if it is higher than this one's.
+    pub(crate) fn missing_version(&self) -> Option<u32> {
+        let needed = self.head.info.version.max(self.inner.lock().history.journal.patch_version);
+        (needed > self.settings.version).then_some(needed)
     }
 
     /// Matches an operation with the journal, or adds it. Returns its number, or `None` if the run is blocked.
-    pub(crate) fn enter(&self, branch: BranchId, entry: Entry) -> Option<usize> {
+    pub(crate) fn enter(&self, entry: Entry, lineage: u64) -> Option<usize> {
         let inner = &mut *self.inner.lock();
         inner.blocked.is_none().then_some(())?;
-        let entered = self.match_or_add(inner, Entry { branch, started: self.now(), ..entry });
+        let entered = self.match_or_add(inner, Entry { started: self.now(), ..entry }, lineage);
         entered.map(|number| *inner.last.insert(number)).map_err(|why| inner.block(why)).ok()
     }
 
-    fn match_or_add(&self, inner: &mut Inner, entry: Entry) -> Result<usize, String> {
+    /// Whether the journal shows that a branch has no further operations.
+    pub(crate) fn has_ended(&self, journal: &Journal, branch: BranchId) -> bool {
+        match branch {
+            Some((fork, index)) => journal[fork].outcome.is_some() || journal[fork].first == Some(index),
+            None => matches!(self.head.info.status, RunStatus::Completed | RunStatus::Failed),
+        }
+    }
+
+    fn match_or_add(&self, inner: &mut Inner, entry: Entry, lineage: u64) -> Result<usize, String> {
         let (journal, Settings { entries_max, bytes_max, .. }) =
             (&mut inner.history.journal, &*self.settings);
         if let Some(number) = journal.ahead(entry.branch) {
@@ -187,17 +232,16 @@ impl Execution {
             if (recorded.kind, &recorded.name) != (entry.kind, &entry.name) {
                 return Err(mismatch(format_args!("the code has {entry} where the journal has {recorded}")));
             }
-            if recorded.fingerprint != entry.fingerprint {
+            // New code may tell what earlier code has not.
+            let has_other_content =
+                recorded.content != 0 && entry.content != 0 && recorded.content != entry.content;
+            if recorded.fingerprint != entry.fingerprint || has_other_content {
                 return Err(mismatch(format_args!("{entry} has other arguments than in the journal")));
             }
             journal.pass(number);
             return Ok(number);
         }
-        let has_ended = match entry.branch {
-            Some((fork, index)) => journal[fork].outcome.is_some() || journal[fork].first == Some(index),
-            None => matches!(self.head.info.status, RunStatus::Completed | RunStatus::Failed),
-        };
-        if has_ended {
+        if self.has_ended(journal, entry.branch) {
             return Err(mismatch(format_args!("the code has {entry} where the journal ends")));
         }
         if !(1..=NAME_BYTES_MAX).contains(&entry.name.len()) {
@@ -208,9 +252,9 @@ impl Execution {
             journal.len() / room >= *entries_max || (journal.bytes + entry.bytes()) / room > *bytes_max;
         // A mark precedes the restart that empties the journal.
         if is_full && entry.kind != Kind::Mark {
-            return Err(format!("{entry}: {}", self.journal_is_full()));
+            return Err(format!("{entry}: {}", self.journal_is_full(entry.branch)));
         }
-        Ok(journal.push(entry))
+        Ok(journal.push(Entry { key: ids::new_key(&self.head, journal, &entry, lineage), ..entry }))
     }
 
     /// The factor on the limits of the journal.
@@ -218,11 +262,14 @@ impl Execution {
         if self.cancelled.is_cancelled() { CANCELLED_ROOM } else { 1 }
     }
 
-    pub(crate) fn journal_is_full(&self) -> String {
+    pub(crate) fn journal_is_full(&self, branch: BranchId) -> String {
         let Settings { entries_max, bytes_max, .. } = &*self.settings;
+        let advice = match branch {
+            Some(_) => "let new runs pass their items to children in batches",
+            None => "return `flow.restart(…)` when `flow.is_long()`",
+        };
         format!(
-            "the journal is full ({entries_max} operations or {bytes_max} bytes); raise `.journal_max(…)`, and \
-             return `flow.restart(…)` when `flow.is_long()`"
+            "the journal is full ({entries_max} operations or {bytes_max} bytes); raise `.journal_max(…)`, and {advice}"
         )
     }
 
@@ -241,7 +288,7 @@ impl Execution {
 
 /// The message for code that does not fit a journal.
 pub(crate) fn mismatch(what: impl Display) -> String {
-    format!("{what}; restore the earlier code for this run, behind `flow.version()`")
+    format!("{what}; restore the earlier code for this run, behind `flow.version()` or `flow.patched(…)`")
 }
 
 // === impl Inner ===
@@ -262,38 +309,86 @@ impl Inner {
         self.staged.summary.is_working || self.staged.summary.events != self.events
     }
 
+    /// Ends these operations as failed, now or when the function reaches them.
+    pub(crate) fn skip(&mut self, numbers: &[usize], by: &str) {
+        self.skipped.extend(numbers);
+        by.clone_into(&mut self.skipped_by);
+        numbers.iter().filter_map(|number| self.open.get(number)).for_each(CancellationToken::cancel);
+    }
+
+    /// Puts back the signals that abandoned branches have taken, if their code asks for that. Otherwise reports the
+    /// signals of a race's loser as untaken, unless it went on to wait for the next one, as a loop does.
+    pub(crate) fn release_signals(&mut self, abandoned: Abandoned) {
+        let History { journal, inbox, .. } = &mut self.history;
+        let mut awaited_later = BTreeSet::new();
+        for number in (abandoned.fork..journal.len()).rev() {
+            let entry = &journal[number];
+            if entry.kind != Kind::Signal || !journal.is_in(abandoned, number) {
+                continue;
+            }
+            let is_last = awaited_later.insert((entry.branch, entry.name.clone()));
+            if entry.is_released || !matches!(entry.outcome, Some(Outcome::Value(_))) {
+                continue;
+            }
+            if entry.puts_back {
+                inbox.put_back(entry);
+            } else if is_last && abandoned.winner.is_some() {
+                self.untaken_signals.push(entry.name.clone());
+            } else {
+                continue;
+            }
+            journal.update(number, |entry| entry.is_released = true);
+        }
+    }
+
     /// Stages the changes of the last polls, and returns whether a turn is needed.
     pub(crate) fn stage(&mut self, events: u64, is_woken: bool, end: Option<End>) -> bool {
+        if self.blocked.is_some() {
+            self.return_all_tickets();
+        }
+        let is_working = is_woken || end.is_some() || self.open.len() > self.waits.len() + self.queued.len();
+        let (status, detail) = self.status(is_working);
         let Self { history: History { journal, inbox, .. }, staged, .. } = self;
-        let is_working = is_woken || end.is_some() || self.open.len() > self.waits.len();
-        let current =
-            || Vec::from_iter(self.open.iter().take(3).map(|it| journal[*it].to_string())).join(", ");
-        let (status, detail) = match (&self.blocked, self.failing.first().map(|it| &journal[*it])) {
-            (Some(why), _) => (RunStatus::Blocked, why.clone()),
-            (_, Some(entry @ Entry { failures, error, .. })) => {
-                let error = error.as_deref().unwrap_or_default();
-                (RunStatus::Retrying, format!("attempt {failures} of {entry} failed: {error}"))
-            }
-            _ if self.stop.is_some() => (RunStatus::Compensating, current()),
-            _ => (if is_working { RunStatus::Running } else { RunStatus::Waiting }, current()),
-        };
-        let (stop, revision, entries) = (self.stop.clone(), journal.revision, journal.len());
         let summary = Summary {
             status,
             detail,
-            stop,
-            revision,
-            entries,
+            stop: self.stop.clone(),
+            revision: journal.revision,
+            entries: journal.len(),
             next_at: self.waits.next_at(),
             is_working,
+            is_queued: !self.queued.is_empty(),
+            attributes: self.attributes.clone(),
             events,
         };
         let is_changed = summary != staged.summary || end.is_some();
         staged.rows.extend(journal.take_changed_rows());
-        staged.taken_messages.append(&mut inbox.taken);
+        staged.messages.append(&mut inbox.changes);
         staged.cancelled_children.append(&mut self.cancelled_children);
+        staged.untaken_signals.append(&mut self.untaken_signals);
+        limit::merge(&mut staged.exchanges, std::mem::take(&mut self.exchanges));
         staged.progress = self.progress.take().or_else(|| staged.progress.take());
         (staged.summary, staged.end, staged.running_attempts) = (summary, end, self.running_attempts);
         is_changed
+    }
+
+    /// The status of the run, and its detail.
+    fn status(&self, is_working: bool) -> (RunStatus, String) {
+        let journal = &self.history.journal;
+        let describe = |number: &usize| {
+            let entry = &journal[*number];
+            let is_queued = self.queued.contains(number) || entry.tickets.iter().any(|it| !it.is_granted);
+            if is_queued { format!("a permit for {entry}") } else { entry.to_string() }
+        };
+        let current = || Vec::from_iter(self.open.keys().take(3).map(describe)).join(", ");
+        match (&self.blocked, self.failing.first().map(|it| &journal[*it])) {
+            (Some(why), _) => (RunStatus::Blocked, why.clone()),
+            (_, Some(entry @ Entry { failures, error, .. })) => {
+                let error = error.as_deref().unwrap_or_default();
+                (RunStatus::Retrying, format!("attempt {} of {entry} failed: {error}", 1.max(*failures)))
+            }
+            _ if self.stop.is_some() || self.compensating_forks > 0 => (RunStatus::Compensating, current()),
+            _ => (if is_working { RunStatus::Running } else { RunStatus::Waiting }, current()),
+        }
     }
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::head::{Head, History};
 
-/// The format that this build writes. Later versions of qmesh must still be able to read it.
-const FORMAT: u32 = 1;
+/// The latest format. An export has that of its run.
+const FORMAT: u32 = 2;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Export {
@@ -24,7 +24,8 @@ pub(crate) struct Export {
 impl Export {
     pub(crate) fn new(workflow: &str, id: &str, run: Head, rows: Vec<(String, Bytes)>) -> Self {
         let rows = rows.into_iter().map(|(id, row)| (id, BASE64.encode(&row))).collect();
-        Self { format: FORMAT, workflow: workflow.to_owned(), id: id.to_owned(), run, rows }
+        let format = if run.is_format_1() { 1 } else { FORMAT };
+        Self { format, workflow: workflow.to_owned(), id: id.to_owned(), run, rows }
     }
 
     /// Reads the objects that follow each other in a text.
@@ -34,7 +35,7 @@ impl Export {
     }
 
     pub(crate) fn history(&self) -> Result<History, String> {
-        if self.format != FORMAT {
+        if !(1..=FORMAT).contains(&self.format) {
             return Err(format!("it has format {}, which needs a later version of qmesh", self.format));
         }
         let mut rows = BTreeMap::new();

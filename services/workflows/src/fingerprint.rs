@@ -3,7 +3,9 @@
 //! They ignore the order within lists and maps, which differs between two equal `HashSet`s, and fields and
 //! parameters that are null, so that optional ones can be added.
 
-use std::fmt;
+mod typed;
+
+use std::{any::type_name, fmt};
 
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use qmesh::{Codec, durable::StoredCall};
@@ -11,9 +13,11 @@ use serde::de::{Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAcces
 use serde_json::Value;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-const NULL: u64 = 0;
+pub(crate) use self::typed::of_value;
 
-struct Hash(u64);
+/// The hash of an encoded value of any type.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Hash(pub(crate) u64);
 
 struct Hasher;
 
@@ -30,15 +34,25 @@ pub(crate) fn is_tuple<T: DeserializeOwned>(value: &Value) -> bool {
 pub(crate) fn of_child(workflow: &str, id: Option<&str>, input: &Value, is_tuple: bool) -> u64 {
     let parameters =
         input.as_array().filter(|_| is_tuple).map_or_else(|| std::slice::from_ref(input), Vec::as_slice);
-    let hashes = parameters.iter().map(|it| Hash::deserialize(it).expect("the visitor accepts all JSON"));
+    let hashes = parameters.iter().map(Hash::of_json);
     field(xxh3_64(format!("{workflow}/{}", id.unwrap_or_default()).as_bytes()), in_order(hashes) | 1)
 }
 
-/// Compares the inputs of two starts. Here the order of a list counts, because a false difference blocks nothing.
+/// The hash of an input's text. Here the order of a list counts, because a false difference blocks nothing.
 pub(crate) fn of_input(input: &Value) -> u64 {
     let mut sorted = input.clone();
     sorted.sort_all_objects();
     xxh3_64(sorted.to_string().as_bytes())
+}
+
+/// The hash of a step's result or of a signal.
+pub(crate) fn of_encoded(value: &[u8]) -> u64 {
+    Codec::Exact.decode(value).map_or_else(|_unreadable| xxh3_64(value), |Hash(hash)| hash)
+}
+
+/// Whether the name of a type, without its parameters, has this ending. Serde itself does not tell a set from a list.
+pub(crate) fn is_named<T>(ending: &str) -> bool {
+    type_name::<T>().split('<').next().is_some_and(|name| name.ends_with(ending))
 }
 
 pub(crate) fn of_arguments(codec: Codec, arguments: &[u8]) -> u64 {
@@ -66,8 +80,17 @@ fn in_order(parameters: impl IntoIterator<Item = Hash>) -> u64 {
     (0..).zip(parameters).map(|(at, it)| field(at, it.0)).fold(0, u64::wrapping_add)
 }
 
-fn field(name: u64, value: u64) -> u64 {
-    if value == NULL { 0 } else { xxh3_64_with_seed(&value.to_le_bytes(), name) }
+/// The summand of a field in the hash of its struct.
+pub(crate) fn field(name: u64, value: u64) -> u64 {
+    if value == Hash::NULL.0 { 0 } else { xxh3_64_with_seed(&value.to_le_bytes(), name) }
+}
+
+impl Hash {
+    pub(crate) const NULL: Self = Self(0);
+
+    pub(crate) fn of_json(json: &Value) -> Self {
+        Self::deserialize(json).expect("the visitor accepts all JSON")
+    }
 }
 
 impl<'de> Deserialize<'de> for Hash {
@@ -102,11 +125,11 @@ impl<'de> Visitor<'de> for Hasher {
     }
 
     fn visit_unit<E>(self) -> Result<u64, E> {
-        Ok(NULL)
+        Ok(Hash::NULL.0)
     }
 
     fn visit_none<E>(self) -> Result<u64, E> {
-        Ok(NULL)
+        Ok(Hash::NULL.0)
     }
 
     fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<u64, D::Error> {

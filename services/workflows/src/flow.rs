@@ -3,6 +3,8 @@
 pub(crate) mod branches;
 pub(crate) mod call;
 pub(crate) mod child;
+mod group;
+mod state;
 pub(crate) mod step;
 pub(crate) mod wait;
 
@@ -14,19 +16,23 @@ use std::{
     time::SystemTime,
 };
 
+use futures_util::future::BoxFuture;
 use qmesh::ServiceClient;
 use serde::{Serialize, de::DeserializeOwned};
 
+use self::state::BranchState;
 use crate::{
     execution::{Execution, mismatch},
     journal::{BranchId, Entry, Journal, Kind, Outcome},
     operation::{Operation, Scope},
     stop::Stop,
-    value,
+    value::{self, NAME_BYTES_MAX},
 };
 
 /// Maximum size of a run's progress, which is written with each commit.
 const PROGRESS_BYTES_MAX: usize = 16 << 10;
+/// Maximum attributes of a run.
+const RUN_ATTRIBUTES_MAX: usize = 32;
 
 /// A run, or one of its branches. Its *operations* are recorded in the run's journal.
 ///
@@ -38,12 +44,13 @@ pub struct Flow {
     pub(crate) execution: Arc<Execution>,
     branch: BranchId,
     scope: Scope,
+    pub(crate) state: Arc<BranchState>,
 }
 
 impl Flow {
-    pub(crate) fn new(execution: Arc<Execution>) -> Self {
+    pub(crate) fn new(execution: Arc<Execution>, lineage: u64) -> Self {
         let scope = Scope { cancelled: execution.cancelled.clone(), ..Scope::default() };
-        Self { execution, branch: None, scope }
+        Self { execution, branch: None, scope, state: BranchState::new(lineage) }
     }
 
     /// The id of the run.
@@ -93,12 +100,50 @@ impl Flow {
             value::to_json(progress).and_then(|it| value::check_json(&it, PROGRESS_BYTES_MAX).map(|()| it));
         let mut inner = self.execution.inner.lock();
         match json {
-            // Branches replay one after another, so the stored progress may be more recent.
+            // A replay by other code must not set the stored progress back.
             Ok(_)
                 if !self.is_past(&inner.history.journal) && !self.execution.head.info.progress.is_null() => {}
             Ok(json) => inner.progress = Some(json),
             Err(why) => inner.block(format!("the progress cannot be stored: {why}")),
         }
+    }
+
+    /// Sets an attribute by which operators and programs can find the run, such as its customer. This is no operation,
+    /// so new code can add it anywhere.
+    ///
+    /// A run has up to 32 attributes. Names and values have up to 256 bytes, and a name has no `=`. Otherwise the run
+    /// is blocked.
+    pub fn set_attribute(&self, name: &str, value: impl fmt::Display) {
+        let value = value.to_string();
+        let mut inner = self.execution.inner.lock();
+        let has_room = inner.attributes.len() < RUN_ATTRIBUTES_MAX || inner.attributes.contains_key(name);
+        let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains('=');
+        if has_room && is_valid && value.len() <= NAME_BYTES_MAX {
+            inner.attributes.insert(name.to_owned(), value);
+        } else {
+            inner.block(format!(
+                "a run has up to {RUN_ATTRIBUTES_MAX} attributes, with names and values of up to {NAME_BYTES_MAX} \
+                 bytes, and no `=` in a name; `{name}` does not fit"
+            ));
+        }
+    }
+
+    /// Whether the run takes the new code at this place. That is so unless it has passed the place with the old code,
+    /// so unlike [`version`](Self::version), this lets runs that have already started take a change.
+    ///
+    /// A run that has taken it needs a program of at least the current version, so raise that with the change.
+    pub fn patched(&mut self, name: &str) -> bool {
+        let is_patched = {
+            let journal = &self.execution.inner.lock().history.journal;
+            journal.ahead(self.branch).map_or_else(
+                || self.is_past(journal) && !self.execution.has_ended(journal, self.branch),
+                |next| journal[next].kind == Kind::Patch && journal[next].name == name,
+            )
+        };
+        if is_patched {
+            self.enter(Entry { version: self.execution.settings.version, ..self.ended(Kind::Patch, name) });
+        }
+        is_patched
     }
 
     /// Whether the journal is half full, so that a loop should [`restart`](Self::restart). New code can add this
@@ -115,7 +160,7 @@ impl Flow {
             )
         };
         if is_long {
-            self.execution.enter(self.branch, self.ended(Kind::Mark, "long"));
+            self.enter(self.ended(Kind::Mark, "long"));
         }
         is_long
     }
@@ -147,11 +192,30 @@ impl Flow {
         Entry { outcome: Some(Outcome::Done), ended: Some(self.execution.now()), ..Entry::new(kind, name) }
     }
 
+    /// Returns the number of the entry, or `None` if the run is blocked.
+    fn enter(&self, entry: Entry) -> Option<usize> {
+        self.state.lineage.add_operation(&entry);
+        self.execution.enter(Entry { branch: self.branch, ..entry }, self.state.lineage.get())
+    }
+
     async fn begin(&self, entry: Entry) -> Operation<'_> {
-        match self.execution.enter(self.branch, entry) {
+        if self.state.ignores_cancellation()
+            && self.execution.inner.lock().history.journal.ahead(self.branch).is_none()
+        {
+            self.state.abandon();
+            return pending().await;
+        }
+        match self.enter(entry) {
             Some(number) => Operation { execution: &self.execution, number },
             None => pending().await,
         }
+    }
+
+    /// Returns the outcome of an operation of this branch.
+    async fn finish(&self, operation: Operation<'_>, work: BoxFuture<'_, Outcome>) -> Outcome {
+        let outcome = operation.run(work).await;
+        self.state.observe(operation.read(|entry| entry.kind), &outcome);
+        outcome
     }
 
     /// Ends the branch, unless its journal goes on or the run is blocked.

@@ -8,9 +8,12 @@ use crate::{
     fingerprint,
     head::{Head, History, INPUT_ROW},
     journal,
+    limiter::Limiter,
+    loss::Loss,
+    reading, resumption,
 };
 
-/// Reads the input as an export, as the row of an entry, and as the arguments of a call.
+/// Reads the input as an export, as the row of an entry or a ticket, and as arguments and results.
 ///
 /// # Panics
 /// If an entry that was read cannot be stored and read again.
@@ -18,12 +21,17 @@ pub fn workflows_journal(bytes: &[u8]) {
     for codec in [Codec::Exact, Codec::Protobuf] {
         fingerprint::of_arguments(codec, bytes);
     }
+    let (stored, kept) = bytes.split_at(bytes.len() / 2);
+    Loss::between(stored, kept);
+    drop(reading::decode::<Head>(bytes));
+    drop(Limiter::default().load(&[("ticket/0".to_owned(), bytes.to_vec().into())].into()));
     let text = String::from_utf8_lossy(bytes);
     let exported = Export::parse(&text).map_while(Result::ok).map(|export| export.history());
     let rows =
         [(INPUT_ROW.to_owned(), Bytes::from_static(b"\xc0")), (journal::row(0), bytes.to_vec().into())];
     let single = History::read(&Head { entries: 1, ..Head::default() }, &rows.into());
     for History { mut journal, .. } in exported.chain([single]).flatten() {
+        drop(resumption::cut(&journal, None));
         (0..journal.len()).for_each(|number| journal.update(number, |_| ()));
         for (_, row) in journal.take_changed_rows() {
             crate::value::decode::<journal::Entry>(&row).expect("a stored entry can be read");

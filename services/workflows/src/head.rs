@@ -1,13 +1,13 @@
 //! The stored form of a run: its head, which is the state of its entity, and its rows. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use qmesh::{prelude::*, trace::TraceParent};
 use serde_json::Value;
 
 use crate::{
-    contract::{Parent, RunInfo},
+    contract::{Parent, RunInfo, RunStatus},
     inbox::{self, Inbox},
     journal::{self, Journal},
     stop::Stop,
@@ -16,14 +16,16 @@ use crate::{
 
 pub(crate) const INPUT_ROW: &str = "input";
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Describe)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Head {
     pub(crate) info: RunInfo,
     /// Distinguishes the run from earlier ones with the same id.
     pub(crate) nonce: String,
-    /// The fingerprint of the first input.
-    pub(crate) input: String,
+    pub(crate) input: FirstInput,
+    /// How many scalars of the current input its type has ignored at first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ignored: Option<usize>,
     /// Increases with each change.
     pub(crate) revision: u64,
     /// The numbers of rows, which reveal a missing one.
@@ -39,6 +41,35 @@ pub(crate) struct Head {
     /// Set once compensation has begun. From then on, no code can make the run go forward.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stop: Option<Stop>,
+    /// Whether an operation waits for a [permit](crate::permits).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_queued: bool,
+    /// The operations that an operator has given up, and who has done so last.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) skipped: BTreeSet<usize>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) skipped_by: String,
+    /// How often the run was resumed after a failure, and how often compensations had run by then.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) resumes: u32,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub(crate) compensated_resumes: u32,
+    /// The keys of the steps that have failed permanently before a resumption.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) rejected_keys: BTreeSet<String>,
+}
+
+/// The fingerprints of the input that has started a run. Their form is also the format of the run, so that commit
+/// cc31c7e8 cannot read a run of format 2, whose operations it would repeat with other ids.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum FirstInput {
+    Format1(String),
+    Format2 {
+        text: String,
+        /// The [hash](crate::reading::Reading::hash) that ignores its spelling.
+        value: Option<u64>,
+    },
 }
 
 /// The content of a run's rows.
@@ -49,7 +80,41 @@ pub(crate) struct History {
     pub(crate) inbox: Inbox,
 }
 
+impl Default for FirstInput {
+    fn default() -> Self {
+        Self::Format1(String::new())
+    }
+}
+
+impl FirstInput {
+    pub(crate) fn matches(&self, other_text: &str, other_value: Option<u64>) -> bool {
+        match self {
+            Self::Format1(text) => text == other_text,
+            Self::Format2 { text, value } => text == other_text || (value.is_some() && *value == other_value),
+        }
+    }
+}
+
 impl Head {
+    /// Whether the ids of its operations come from their numbers.
+    pub(crate) const fn is_format_1(&self) -> bool {
+        matches!(self.input, FirstInput::Format1(_))
+    }
+
+    /// Only for a run without open operations.
+    pub(crate) fn convert_to_format_2(&mut self) {
+        if let FirstInput::Format1(text) = &mut self.input {
+            self.input = FirstInput::Format2 { text: std::mem::take(text), value: None };
+        }
+    }
+
+    /// Lets a failed run continue with a journal of this length.
+    pub(crate) fn reopen(&mut self, entries: usize, now: u64) {
+        (self.info.status, self.info.since_ms) = (RunStatus::Running, now);
+        (self.info.untaken_signals, self.stop, self.is_cancelled, self.skipped) = Default::default();
+        (self.entries, self.revision) = (entries, self.revision + 1);
+    }
+
     pub(crate) fn trace(&self) -> TraceParent {
         TraceParent::from_headers(self.trace.iter().map(|(name, value)| (&**name, &**value)))
     }
@@ -61,6 +126,7 @@ impl History {
         for (id, row) in rows {
             history.add(id, row).map_err(|why| format!("its row {id:?} is unreadable: {why}"))?;
         }
+        history.journal.taken_messages().for_each(|number| history.inbox.reserve(number));
         let counts = (history.journal.len(), history.inbox.len());
         let is_whole = rows.contains_key(INPUT_ROW) && counts == (head.entries, head.messages);
         is_whole.then_some(history).ok_or_else(|| "some of its rows are missing".to_owned())
@@ -79,4 +145,8 @@ impl History {
             Err("an earlier one is missing".to_owned())
         }
     }
+}
+
+const fn is_zero(count: &u32) -> bool {
+    *count == 0
 }

@@ -1,11 +1,14 @@
-//! The signals and results of children that a run has not taken yet. Pure.
+//! The signals, results of children and grants that a run has not taken yet. Pure.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::value::{self, Fits};
+use crate::{
+    journal::{Entry, Outcome},
+    value::{self, Fits},
+};
 
 /// The prefix of the ids of its rows.
 pub(crate) const ROWS: &str = "message/";
@@ -20,6 +23,8 @@ pub(crate) enum Source {
     Signal(String),
     /// By the id of its operation.
     Child(String),
+    /// By the id of its [ticket](crate::limit).
+    Grant(String),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -38,8 +43,8 @@ pub(crate) struct Inbox {
     misfits: RefCell<BTreeMap<(Source, usize), u64>>,
     next: u64,
     bytes: usize,
-    /// The rows of the messages that were taken, until their deletion is staged.
-    pub(crate) taken: Vec<String>,
+    /// The rows of the messages that were taken or put back, in that order, until they are staged.
+    pub(crate) changes: Vec<(String, Option<Bytes>)>,
 }
 
 impl Inbox {
@@ -59,8 +64,52 @@ impl Inbox {
     }
 
     pub(crate) fn insert(&mut self, number: u64, message: Message) {
-        (self.next, self.bytes) = (number.saturating_add(1), self.bytes + message.value.len());
+        self.reserve(number);
+        self.bytes += message.value.len();
         self.messages.insert((message.source.clone(), number), message);
+    }
+
+    /// Gives later messages higher numbers than this, so that one with this number can be put back before them.
+    pub(crate) fn reserve(&mut self, number: u64) {
+        self.next = self.next.max(number.saturating_add(1));
+    }
+
+    /// Returns the signal that an operation has taken to its place.
+    pub(crate) fn put_back(&mut self, entry: &Entry) {
+        let Some(Outcome::Value(value)) = entry.outcome.clone() else { return };
+        let message = Message { source: Source::Signal(entry.name.clone()), at: entry.started, value };
+        let number = entry.message.unwrap_or(self.next);
+        self.forget_misfits(&message.source);
+        self.changes.push((row(number), Some(value::encode_own(&message))));
+        self.insert(number, message);
+    }
+
+    pub(crate) fn has(&self, source: &Source) -> bool {
+        self.oldest(source).is_some()
+    }
+
+    fn oldest(&self, source: &Source) -> Option<(u64, &Message)> {
+        let ((of, number), message) = self.messages.range((source.clone(), 0)..).next()?;
+        (of == source).then_some((*number, message))
+    }
+
+    /// Why the oldest message does not fit, if there is one.
+    pub(crate) fn misfit(&self, source: &Source, fits: Fits) -> Option<String> {
+        value::decode(&self.oldest(source)?.1.value).and_then(|json| fits(&json)).err()
+    }
+
+    pub(crate) fn discard(&mut self, source: &Source) {
+        while let Some((number, _)) = self.oldest(source) {
+            self.take(source, number);
+        }
+    }
+
+    /// The name of each waiting signal.
+    pub(crate) fn signals(&self) -> impl Iterator<Item = &str> {
+        self.messages.keys().filter_map(|(source, _)| match source {
+            Source::Signal(name) => Some(&**name),
+            Source::Child(_) | Source::Grant(_) => None,
+        })
     }
 
     /// The oldest message that fits, by its number. Others stay, since a sender's mistake must not end the run.
@@ -79,12 +128,16 @@ impl Inbox {
     pub(crate) fn take(&mut self, source: &Source, number: u64) -> Option<Bytes> {
         let Message { value, .. } = self.messages.remove(&(source.clone(), number))?;
         self.bytes -= value.len();
-        self.taken.push(row(number));
-        if self.messages.range((source.clone(), 0)..).next().is_none_or(|((of, _), _)| of != source) {
-            let checks = (source.clone(), 0)..=(source.clone(), usize::MAX);
-            self.misfits.get_mut().extract_if(checks, |_, _| true).for_each(drop);
+        self.changes.push((row(number), None));
+        if !self.has(source) {
+            self.forget_misfits(source);
         }
         Some(value)
+    }
+
+    fn forget_misfits(&mut self, source: &Source) {
+        let checks = (source.clone(), 0)..=(source.clone(), usize::MAX);
+        self.misfits.get_mut().extract_if(checks, |_, _| true).for_each(drop);
     }
 }
 

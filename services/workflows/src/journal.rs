@@ -2,20 +2,18 @@
 //!
 //! A replay matches operations by their position in their branch, so it also notices one that is new or has moved.
 
+mod entry;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     ops::Index,
 };
 
 use bytes::Bytes;
-use qmesh::{
-    Failure,
-    durable::{StoredCall, StoredResponse},
-};
-use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{stop::Stop, value};
+pub(crate) use self::entry::{ChildRun, Entry, Kind, Outcome};
+use crate::value;
 
 /// The prefix of the ids of its rows.
 pub(crate) const ROWS: &str = "entry/";
@@ -23,82 +21,11 @@ pub(crate) const ROWS: &str = "entry/";
 /// The number of the entry that has started a branch, and the branch's index. `None` is the function itself.
 pub(crate) type BranchId = Option<(usize, usize)>;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
-    #[default]
-    Step,
-    Call,
-    Sleep,
-    Signal,
-    Child,
-    All,
-    Race,
-    Undo,
-    Clock,
-    Mark,
-}
-
-/// One operation. Times are Unix milliseconds.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Entry {
-    pub(crate) kind: Kind,
-    pub(crate) name: String,
-    pub(crate) started: u64,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) branch: BranchId,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) fingerprint: u64,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) ended: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) outcome: Option<Outcome>,
-    /// The end of a sleep, of the wait for a signal, or of a backoff.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) until: Option<u64>,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) failures: u32,
-    /// Why the last attempt has failed.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) error: Option<String>,
-    /// Whether the next attempt needs an operator, because of that error.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) is_blocked: bool,
-    /// The call, until it has a response.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) call: Option<Box<StoredCall>>,
-    /// How often a crash or a move has interrupted the step.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) resumptions: u32,
-    /// Since when an attempt without an outcome may have taken effect.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) unknown_since: Option<u64>,
-    /// How often the call has got a new idempotency key, after a rejection.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) rejections: u32,
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) child: Option<ChildRun>,
-    /// The branch that has won the race, or has failed first.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) first: Option<usize>,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Outcome {
-    Done,
-    Value(Bytes),
-    Stopped(Stop),
-    Response(StoredResponse),
-    Failure(Failure),
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ChildRun {
-    pub(crate) workflow: String,
-    pub(crate) id: String,
-    pub(crate) is_cancelled: bool,
+/// The branches of a fork that are compensated when it ends: all but the winner of a race.
+#[derive(Clone, Copy)]
+pub(crate) struct Abandoned {
+    pub(crate) fork: usize,
+    pub(crate) winner: Option<usize>,
 }
 
 #[derive(Default)]
@@ -110,7 +37,15 @@ pub(crate) struct Journal {
     changed: BTreeSet<usize>,
     /// The number of children by name.
     children: BTreeMap<String, usize>,
+    /// The numbers of the children, by their key.
+    child_keys: BTreeMap<String, usize>,
+    /// How many entries have the same name and arguments, by the hash of those.
+    similar: BTreeMap<u64, usize>,
     undos: BTreeSet<usize>,
+    /// The order of the next outcome.
+    next_order: u32,
+    /// The highest version of a program that has recorded a patch.
+    pub(crate) patch_version: u32,
     pub(crate) bytes: usize,
     /// Counts the changes.
     pub(crate) revision: u64,
@@ -140,10 +75,18 @@ impl Journal {
 
     fn insert(&mut self, entry: Entry) {
         match entry.kind {
-            Kind::Child => *self.children.entry(entry.name.clone()).or_default() += 1,
+            Kind::Child => {
+                *self.children.entry(entry.name.clone()).or_default() += 1;
+                self.child_keys.insert(entry.key.clone(), self.len());
+            }
             Kind::Undo => self.undos.extend([self.len()]),
+            Kind::Patch => self.patch_version = self.patch_version.max(entry.version),
             _ => {}
         }
+        if entry.arguments_hash() != 0 {
+            *self.similar.entry(likeness(&entry)).or_default() += 1;
+        }
+        self.next_order = self.next_order.max(entry.order.map_or(0, |order| order.saturating_add(1)));
         self.bytes += entry.bytes();
         self.entries.push(entry);
     }
@@ -157,12 +100,28 @@ impl Journal {
         result
     }
 
+    /// Records an outcome. Within a branch, it also records its order.
+    pub(crate) fn end(&mut self, number: usize, outcome: Outcome, now: u64) {
+        let order = (self[number].branch.is_some() && self[number].is_awaited()).then_some(self.next_order);
+        self.next_order = self.next_order.saturating_add(order.is_some().into());
+        self.update(number, |entry| {
+            entry.end(outcome, now);
+            entry.order = order;
+        });
+    }
+
+    /// Whether commit cc31c7e8 has recorded the outcome of a branch, and so not its order.
+    pub(crate) fn lacks_order(&self) -> bool {
+        let needs_order = |it: &&Entry| it.branch.is_some() && it.is_awaited() && it.outcome.is_some();
+        self.entries.iter().filter(needs_order).any(|entry| entry.order.is_none())
+    }
+
     /// Removes the entries that a failed replay has added.
     pub(crate) fn truncate(&mut self, length: usize) {
-        let Self { entries, mut changed, revision, .. } = std::mem::take(self);
+        let Self { entries, mut changed, revision, is_retried, .. } = std::mem::take(self);
         entries.into_iter().take(length).for_each(|entry| self.insert(entry));
         changed.retain(|number| *number < length);
-        (self.changed, self.revision) = (changed, revision);
+        (self.changed, self.revision, self.is_retried) = (changed, revision, is_retried);
     }
 
     /// Prepares a replay, whose first effect waits for a commit.
@@ -188,6 +147,25 @@ impl Journal {
         self.children.get(name).copied().unwrap_or(0)
     }
 
+    pub(crate) fn child_with_key(&self, key: &str) -> Option<usize> {
+        self.child_keys.get(key).copied()
+    }
+
+    /// How many entries have the name and the arguments of this one.
+    pub(crate) fn count_like(&self, entry: &Entry) -> usize {
+        self.similar.get(&likeness(entry)).copied().unwrap_or(0)
+    }
+
+    /// The forks around an entry, each with the index of its branch, from the innermost.
+    pub(crate) fn forks_around(&self, number: usize) -> impl Iterator<Item = (usize, usize)> {
+        std::iter::successors(self[number].branch, |(fork, _)| self[*fork].branch)
+    }
+
+    /// The numbers of the messages that operations have taken.
+    pub(crate) fn taken_messages(&self) -> impl Iterator<Item = u64> {
+        self.entries.iter().filter_map(|entry| entry.message)
+    }
+
     /// The operations that have begun and not ended, without forks.
     pub(crate) fn open(&self) -> Vec<usize> {
         let is_open =
@@ -205,18 +183,27 @@ impl Journal {
         })
     }
 
-    /// The compensations of the run, or of the branches that have lost a race, latest first.
-    pub(crate) fn undos(&self, race: Option<usize>) -> Vec<usize> {
-        let has_lost = |number: usize, race| {
-            std::iter::successors(self[number].branch, |(fork, _)| self[*fork].branch)
-                .any(|(fork, index)| fork == race && self[race].first != Some(index))
-        };
-        let later = self.undos.range(race.unwrap_or(0)..).rev().copied();
-        later.filter(|number| race.is_none_or(|race| has_lost(*number, race))).collect()
+    /// The compensations of the run, or of the abandoned branches of a fork, latest first.
+    pub(crate) fn undos(&self, abandoned: Option<Abandoned>) -> Vec<usize> {
+        let later = self.undos.range(abandoned.map_or(0, |it| it.fork)..).rev().copied();
+        later.filter(|number| abandoned.is_none_or(|it| self.is_in(it, *number))).collect()
     }
 
-    pub(crate) fn blocked_undo(&self) -> Option<usize> {
-        self.undos.iter().copied().rfind(|number| self[*number].is_blocked)
+    pub(crate) fn is_in(&self, Abandoned { fork, winner }: Abandoned, number: usize) -> bool {
+        self.forks_around(number).any(|(around, index)| around == fork && winner != Some(index))
+    }
+
+    /// The operations that an operator can give up: the blocked ones, else the failing ones, else those that have been
+    /// in progress since before `hung_since`.
+    pub(crate) fn stuck(&self, hung_since: Option<u64>) -> Vec<usize> {
+        let has_hung = |entry: &Entry| {
+            let since = entry.unknown_since.or_else(|| entry.child.as_ref().map(|_| entry.started));
+            since.zip(hung_since).is_some_and(|(since, limit)| since <= limit)
+        };
+        let tests: [&dyn Fn(&Entry) -> bool; 3] = [&|it| it.is_blocked, &|it| it.error.is_some(), &has_hung];
+        let open = || (0..self.len()).filter(|number| self[*number].outcome.is_none());
+        let mut found = tests.iter().map(|test| Vec::from_iter(open().filter(|it| test(&self[*it]))));
+        found.find(|numbers| !numbers.is_empty()).unwrap_or_default()
     }
 
     /// Allows another attempt of the operations that need an operator.
@@ -244,62 +231,10 @@ impl Index<usize> for Journal {
     }
 }
 
+fn likeness(entry: &Entry) -> u64 {
+    xxh3_64_with_seed(entry.name.as_bytes(), entry.arguments_hash())
+}
+
 pub(crate) fn row(number: usize) -> String {
     format!("{ROWS}{number:010}")
-}
-
-// === impl Entry, Outcome, Kind ===
-
-impl Entry {
-    pub(crate) fn new(kind: Kind, name: &str) -> Self {
-        Self { kind, name: name.to_owned(), ..Self::default() }
-    }
-
-    pub(crate) fn end(&mut self, outcome: Outcome, now: u64) {
-        (self.outcome, self.ended, self.is_blocked) = (Some(outcome), Some(now), false);
-        (self.call, self.unknown_since) = (None, None);
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        let call = self.call.as_ref().map_or(0, |call| call.arguments().len());
-        self.name.len() + call + self.outcome.as_ref().map_or(0, Outcome::bytes)
-    }
-}
-
-impl Outcome {
-    pub(crate) fn cancelled() -> Self {
-        Self::Stopped(Stop::cancelled())
-    }
-
-    pub(crate) fn bytes(&self) -> usize {
-        match self {
-            Self::Value(body) | Self::Response(StoredResponse { body, .. }) => body.len(),
-            Self::Done | Self::Stopped(_) | Self::Failure(_) => 0,
-        }
-    }
-
-    pub(crate) fn error(&self) -> Option<&str> {
-        match self {
-            Self::Done | Self::Value(_) => None,
-            Self::Stopped(stop) => Some(stop.message()),
-            Self::Response(response) => response.error.as_deref(),
-            Self::Failure(failure) => Some(failure.detail()),
-        }
-    }
-}
-
-impl fmt::Display for Entry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} `{}`", self.kind, self.name)
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
-    }
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }

@@ -10,7 +10,10 @@
 //!
 //! async fn trial(flow: &mut Flow, address: String) -> Result<bool, Stop> {
 //!     flow.step("welcome", |_| send_mail(&address)).await?;
-//!     Ok(flow.signal::<()>("subscribed").within(MONTH).await.is_ok())
+//!     match flow.signal::<()>("subscribed").within(MONTH).await {
+//!         Err(stop) if stop.is_timeout() => Ok(false),
+//!         signal => signal.map(|()| true),
+//!     }
 //! }
 //! # async fn send_mail(_: &str) -> std::io::Result<()> { Ok(()) }
 //!
@@ -36,6 +39,7 @@ mod children;
 mod client;
 mod compensation;
 mod contract;
+mod crashes;
 mod driver;
 mod entity;
 mod execution;
@@ -46,13 +50,25 @@ mod flow;
 #[doc(hidden)]
 pub mod fuzzing;
 mod head;
+mod heartbeats;
+mod ids;
 mod inbox;
+mod instances;
 mod journal;
+mod limit;
+mod limiter;
+mod loss;
 mod metrics;
 mod operation;
+mod order;
+mod permits;
+mod reading;
+mod resumption;
+mod schedule;
 mod server;
 mod settings;
 mod stop;
+mod sweep;
 pub mod testing;
 mod value;
 mod waits;
@@ -65,12 +81,14 @@ pub use self::{
     entity::RunState,
     flow::{
         Flow,
-        branches::{Branch, Function},
+        branches::{Branch, Each, Function},
         call::FlowCall,
         child::Child,
         step::Step,
         wait::Signal,
     },
+    limit::Limit,
+    schedule::Overlap,
     server::WorkflowServer,
     stop::Stop,
 };

@@ -9,11 +9,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use qmesh::{Failure, Reason};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     execution::{Execution, Inner, mismatch},
+    ids,
     journal::{Entry, Kind, Outcome},
+    loss::Loss,
+    order::Rank,
     stop::{Stop, shortened},
     waits::Expected,
 };
@@ -33,6 +37,9 @@ pub(crate) struct Scope {
     /// The branch has lost a race, so running steps are dropped too.
     pub(crate) lost: CancellationToken,
 }
+
+/// Decodes a stored result, and tells what its type drops.
+pub(crate) type Decode<T> = fn(&[u8]) -> Result<(T, Loss), String>;
 
 /// Why a wait has ended.
 pub(crate) enum Resumed {
@@ -54,50 +61,115 @@ impl Operation<'_> {
     }
 
     pub(crate) fn id(self) -> String {
-        self.execution.operation_id(self.number)
+        self.read(|entry| ids::of_operation(&self.execution.head, self.number, entry))
     }
 
     /// Returns the recorded outcome. If there is none, runs `work` and records its outcome.
     pub(crate) async fn run(self, work: impl Future<Output = Outcome>) -> Outcome {
         if let Some(outcome) = self.read(|entry| entry.outcome.clone()) {
+            self.turn().await;
             return outcome;
+        }
+        let skipped = CancellationToken::new();
+        if self.execution.inner.lock().skipped.contains(&self.number) {
+            skipped.cancel();
         }
         // In a cancelled run, the operation only has to end.
         let is_blocked =
             |it: &Entry| it.is_blocked && (it.kind == Kind::Undo || !self.execution.cancelled.is_cancelled());
-        if let Some(why) = self.read(|entry| is_blocked(entry).then(|| needs_operator(entry))) {
+        let why = self.read(|entry| is_blocked(entry).then(|| needs_operator(entry)));
+        if let Some(why) = why.filter(|_| !skipped.is_cancelled()) {
             return self.execution.block(why).await;
         }
-        let _open = Open::new(self);
-        let outcome = work.await;
+        let _open = Open::new(self, skipped.clone());
+        self.branches_started().await;
+        let outcome = match skipped.run_until_cancelled(work).await {
+            Some(outcome) => outcome,
+            None => {
+                self.replayed().await;
+                self.give_up()
+            }
+        };
         self.end(outcome.clone());
         outcome
     }
 
+    /// In a replay, waits until the branches have received all outcomes that came before this one.
+    pub(crate) async fn turn(self) {
+        if self.execution.replayed.is_cancelled() || self.read(|entry| entry.branch.is_none()) {
+            return;
+        }
+        poll_fn(|cx| {
+            let Inner { history, order, .. } = &mut *self.execution.inner.lock();
+            let (journal, entry) = (&history.journal, &history.journal[self.number]);
+            let inferred = || Rank::Inferred {
+                ended: entry.ended.unwrap_or(0),
+                next: journal.ahead(entry.branch).unwrap_or(usize::MAX),
+            };
+            order.poll_turn(self.number, entry.order.map_or_else(inferred, Rank::Recorded), cx.waker())
+        })
+        .await;
+    }
+
+    /// Waits until no branch is in its first poll. That needs no waker, because a fork polls each new branch again.
+    pub(crate) async fn branches_started(self) {
+        poll_fn(|_| if self.execution.inner.lock().starting == 0 { Poll::Ready(()) } else { Poll::Pending })
+            .await;
+    }
+
+    /// The outcome of an operation that an operator has skipped.
+    fn give_up(self) -> Outcome {
+        self.execution.settings.permits.withdraw(&self.claimant());
+        let mut inner = self.execution.inner.lock();
+        let why = format!("skipped by {}", inner.skipped_by);
+        inner.waits.remove(self.number);
+        match inner.history.journal[self.number].kind {
+            Kind::Call => {
+                return Outcome::Failure(Failure::new(qmesh::Outcome::Unknown, Reason::Cancelled, why));
+            }
+            Kind::Child => inner.cancelled_children.push(self.number),
+            _ => {}
+        }
+        Outcome::Stopped(why.into())
+    }
+
     pub(crate) fn end(self, outcome: Outcome) {
-        let Inner { history, open, failing, unsent, last, .. } = &mut *self.execution.inner.lock();
-        history.journal.update(self.number, |entry| entry.end(outcome, self.execution.now()));
-        open.remove(&self.number);
-        failing.remove(&self.number);
-        unsent.remove(&self.number);
-        *last = Some(self.number);
+        let inner = &mut *self.execution.inner.lock();
+        inner.return_tickets(self.number);
+        inner.history.journal.end(self.number, outcome, self.execution.now());
+        inner.open.remove(&self.number);
+        inner.failing.remove(&self.number);
+        inner.unsent.remove(&self.number);
+        inner.last = Some(self.number);
     }
 
     /// Decodes the outcome of a step, signal or child.
-    pub(crate) async fn result<T>(
-        self,
-        outcome: Outcome,
-        decode: fn(&[u8]) -> Result<T, String>,
-    ) -> Result<T, Stop> {
+    pub(crate) async fn result<T>(self, outcome: Outcome, decode: Decode<T>) -> Result<T, Stop> {
         let why = match outcome {
             Outcome::Stopped(stop) => return Err(stop),
-            Outcome::Value(bytes) => match decode(&bytes) {
-                Ok(value) => return Ok(value),
-                Err(why) => why,
-            },
+            Outcome::Value(bytes) => {
+                match decode(&bytes).and_then(|(value, loss)| self.check_loss(&loss).map(|()| value)) {
+                    Ok(value) => return Ok(value),
+                    Err(why) => why,
+                }
+            }
             Outcome::Done | Outcome::Response(_) | Outcome::Failure(_) => "it has no value".to_owned(),
         };
         self.unreadable(why).await
+    }
+
+    /// Records how much of a new result its type ignores, and fails if a replay ignores more.
+    pub(crate) fn check_loss(self, loss: &Loss) -> Result<(), String> {
+        match self.read(|entry| (entry.ignored, entry.kind)) {
+            (Some(at_first), _) => loss.check(at_first),
+            _ if self.execution.replayed.is_cancelled() => {
+                self.update(|entry| entry.ignored = Some(loss.count));
+                Ok(())
+            }
+            // Commit cc31c7e8 has recorded nothing. Only a step is known to have written its own type.
+            (None, Kind::Step) => loss.check(0),
+            (None, _) => Ok(()),
+        }
     }
 
     pub(crate) async fn unreadable<T>(self, why: String) -> T {
@@ -153,6 +225,11 @@ impl Operation<'_> {
         if is_chosen && ready_at.is_some_and(|at| at <= waits.next_at().unwrap_or(now).min(now)) {
             let taken =
                 expected.zip(message).and_then(|(it, (number, _))| history.inbox.take(&it.source, number));
+            if history.journal[self.number].kind == Kind::Signal {
+                history
+                    .journal
+                    .update(self.number, |entry| entry.message = message.map(|(number, _)| number));
+            }
             return Poll::Ready(taken.map_or(Resumed::Due, Resumed::Message));
         }
         waits.insert(self.number, ready_at, expected, cx.waker());
@@ -165,9 +242,9 @@ fn needs_operator(entry: &Entry) -> String {
 }
 
 impl<'a> Open<'a> {
-    fn new(operation: Operation<'a>) -> Self {
+    fn new(operation: Operation<'a>, skipped: CancellationToken) -> Self {
         let Inner { history, open, failing, .. } = &mut *operation.execution.inner.lock();
-        open.insert(operation.number);
+        open.insert(operation.number, skipped);
         failing.extend((history.journal[operation.number].failures > 0).then_some(operation.number));
         Self(operation)
     }
@@ -175,7 +252,7 @@ impl<'a> Open<'a> {
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
-        let is_open = self.0.execution.inner.lock().open.remove(&self.0.number);
+        let is_open = self.0.execution.inner.lock().open.remove(&self.0.number).is_some();
         if is_open && !thread::panicking() {
             self.0.mark_blocked("the function dropped it; replace `select!` and `timeout` with `flow.race`");
         }

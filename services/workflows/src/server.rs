@@ -1,19 +1,31 @@
 //! Builds the server of a workflow.
 
-use std::{any::TypeId, fmt, sync::Arc, time::Duration};
+use std::{
+    any::TypeId,
+    fmt,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
-use qmesh::{Server, durable::Store, outside::RateLimit};
+use qmesh::{
+    Server,
+    durable::{Schedule, Store},
+    outside::RateLimit,
+};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    admin::{self, STATUS_INDEX},
+    admin::{self, ATTRIBUTE_INDEX, STATUS_INDEX},
     client::Workflow,
     contract::{RunsContract, RunsServer},
     driver::Program,
     entity::{REMINDER, RunState, Shared},
     flow::{Flow, branches::Function},
+    schedule::{self, Overlap, SCHEDULE_NAME_BYTES_MAX},
     settings::Settings,
     stop::Stop,
+    sweep::QUEUED_INDEX,
+    value,
     watchers::Watchers,
 };
 
@@ -46,7 +58,9 @@ impl<I: DeserializeOwned + Send + 'static, O: Serialize + DeserializeOwned + 'st
 
 impl WorkflowServer {
     /// Sets the [version](Flow::version) of new runs (default 1). Raise it when the function's operations change.
-    /// A run with a higher version is blocked until a newer program has it.
+    ///
+    /// An instance that meets a run with a higher version leaves all its runs to newer instances. If there is none, that
+    /// run is blocked.
     pub const fn version(mut self, version: u32) -> Self {
         self.settings.version = version;
         self
@@ -75,6 +89,33 @@ impl WorkflowServer {
         self
     }
 
+    /// Starts a run at each of these times, with the id `NAME/TIME` and the input that `input` returns for the time. If
+    /// several times have passed during an outage, it starts one run.
+    ///
+    /// # Panics
+    /// If the name is empty, has over 200 bytes or a control character, or belongs to another schedule.
+    pub fn schedule<I: Serialize + DeserializeOwned>(
+        mut self,
+        name: &str,
+        times: impl Schedule,
+        overlap: Overlap,
+        input: impl Fn(SystemTime) -> I + Send + Sync + 'static,
+    ) -> Self {
+        let is_valid =
+            (1..=SCHEDULE_NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
+        assert!(
+            is_valid,
+            "the name of a schedule has 1 to {SCHEDULE_NAME_BYTES_MAX} bytes of printable text"
+        );
+        let input = Box::new(move |time| value::to_json(&input(time)));
+        let schedule = schedule::Schedule { times: Box::new(times), overlap, input };
+        assert!(
+            self.settings.schedules.insert(name.to_owned(), schedule).is_none(),
+            "two schedules are named {name:?}"
+        );
+        self
+    }
+
     /// Keeps the runs in a store, as [`Server::durable`] does. Leave the returned server's name, jobs and idle
     /// timeout as they are.
     #[must_use]
@@ -84,17 +125,30 @@ impl WorkflowServer {
 
     fn furnish(self, mut server: Server<RunsContract, RunState>) -> Server<RunsContract, RunState> {
         let (Self { name, program, settings }, catalog) = (self, Arc::new(server.catalog()));
-        let admin = admin::server(name, Arc::clone(&catalog));
-        let watchers = Arc::new(Watchers::new(Box::new(move |id| {
-            let catalog = Arc::clone(&catalog);
-            Box::pin(async move { Ok(catalog.state(&id).await?.and_then(|state| state.run)) })
-        })));
         let (settings, log) = (Arc::new(settings), RateLimit::new(4, Duration::from_secs(1)));
+        let admin = admin::server(name, Arc::clone(&catalog), Arc::clone(&settings));
+        let (heads, runs) = (Arc::clone(&catalog), Arc::downgrade(&catalog));
+        settings
+            .permits
+            .activate
+            .get_or_init(|| Box::new(move |id| runs.upgrade().is_some_and(|it| it.wake(id))));
+        let watchers = Arc::new(Watchers::new(Box::new(move |id| {
+            let heads = Arc::clone(&heads);
+            Box::pin(async move { Ok(heads.state(&id).await?.and_then(|state| state.run)) })
+        })));
         server
             .named(name)
-            .dependency(Shared { program, settings, watchers, log })
+            .dependency(Shared { program, settings, catalog, watchers, log })
             .idle_timeout(IDLE_TIMEOUT)
             .index_each(STATUS_INDEX, |state| state.run.as_ref().map(|head| head.info.status))
+            .index_each(ATTRIBUTE_INDEX, |state| {
+                let attributes = state.run.iter().flat_map(|head| &head.info.attributes);
+                Vec::from_iter(attributes.map(|(name, value)| admin::attribute_value(name, value)))
+            })
+            .index_each(QUEUED_INDEX, |state| {
+                state.run.as_ref().and_then(|head| head.is_queued.then_some(true))
+            })
+            .response_scope(|state| state.run.as_ref().map(|head| head.nonce.clone()))
             .started(RunState::load)
             .reminder(REMINDER, RunState::remind)
             .stopping(RunState::stop)

@@ -3,12 +3,11 @@
 use std::{
     any::{Any, TypeId},
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::Duration,
 };
 
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
+use crate::{permits::Permits, schedule::Schedule};
 
 /// How long an ended run stays by default.
 const RETENTION: Duration = Duration::from_hours(7 * 24);
@@ -23,23 +22,8 @@ pub(crate) struct Settings {
     pub(crate) entries_max: usize,
     pub(crate) bytes_max: usize,
     pub(crate) dependencies: BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>,
-    /// By the name and the concurrency limit of a step.
-    permits: Mutex<BTreeMap<(String, usize), Weak<Semaphore>>>,
-}
-
-impl Settings {
-    pub(crate) fn permits(&self, step: String, limit: usize) -> Arc<Semaphore> {
-        let (mut all, key) = (self.permits.lock(), (step, limit));
-        all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
-            // Names can contain ids, so unused ones have to go.
-            if all.len().is_power_of_two() {
-                all.retain(|_, permits| permits.strong_count() > 0);
-            }
-            let permits = Arc::new(Semaphore::new(limit.min(Semaphore::MAX_PERMITS)));
-            all.insert(key, Arc::downgrade(&permits));
-            permits
-        })
-    }
+    pub(crate) permits: Arc<Permits>,
+    pub(crate) schedules: BTreeMap<String, Schedule>,
 }
 
 impl Default for Settings {
@@ -50,7 +34,8 @@ impl Default for Settings {
             entries_max: ENTRIES_MAX,
             bytes_max: JOURNAL_BYTES_MAX,
             dependencies: BTreeMap::new(),
-            permits: Mutex::default(),
+            permits: Arc::default(),
+            schedules: BTreeMap::new(),
         }
     }
 }

@@ -38,12 +38,12 @@ impl Watchers {
         Self { runs: Mutex::default(), read, spacing: tokio::sync::Mutex::default() }
     }
 
-    /// Passes a head to its watchers, once the running turn is stored.
-    pub(crate) fn publish<S: State>(&self, cx: &Context, head: &Head) {
+    /// Passes a head to its watchers, once the running turn is stored. With `has_outbox`, an ended run stays in
+    /// memory to make its calls.
+    pub(crate) fn publish<S: State>(&self, cx: &Context, head: &Head, has_outbox: bool) {
         let Some(changes) = self.runs.lock().get(&head.nonce).cloned() else { return };
         let (activation, head) = (cx.activation(), head.clone());
-        // A child still has its report in the outbox.
-        let is_done = head.info.status.has_ended() && head.parent.is_none();
+        let is_done = head.info.status.has_ended() && !has_outbox;
         cx.spawn_named("watchers", async move {
             let Ok(()) = activation.stored().await else { return };
             changes.send_if_modified(|it| (it.revision < head.revision).then(|| *it = head).is_some());

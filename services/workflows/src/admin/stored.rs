@@ -3,17 +3,10 @@
 use std::{fmt::Display, sync::Arc};
 
 use bytes::Bytes;
-use qmesh::{Code, Reason, Status, durable::Catalog, prelude::*};
-use serde_json::Value;
+use qmesh::{Code, Reason, Status, durable::Catalog};
 
-use crate::{
-    contract::{RunInfo, RunStatus},
-    entity::RunState,
-    export::Export,
-    head::Head,
-};
+use crate::{entity::RunState, export::Export, head::Head, settings::Settings};
 
-pub(crate) const STATUS_INDEX: &str = "status";
 /// The rows per request to the store.
 const EXPORTED_PAGE_ROWS: usize = 2048;
 /// How often an export starts over because the run has changed.
@@ -23,59 +16,10 @@ const SNAPSHOT_ATTEMPTS_MAX: usize = 8;
 pub(crate) struct Stored {
     pub(super) workflow: &'static str,
     pub(super) catalog: Arc<Catalog<RunState>>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Listed {
-    pub(super) id: String,
-    pub(super) run: RunInfo,
+    pub(super) settings: Arc<Settings>,
 }
 
 impl Stored {
-    pub(super) async fn ids(
-        &self,
-        status: Option<RunStatus>,
-        after: &str,
-        limit: usize,
-    ) -> Result<Vec<String>, Status> {
-        match status {
-            Some(status) => self.catalog.find(STATUS_INDEX, &status.to_string(), after, limit).await,
-            None => self.catalog.keys(after, limit).await.map_err(unavailable),
-        }
-    }
-
-    /// Returns fewer than `limit` runs only at the end.
-    pub(super) async fn runs(
-        &self,
-        status: Option<RunStatus>,
-        mut after: String,
-        limit: usize,
-    ) -> Result<Vec<Listed>, Status> {
-        let mut runs = Vec::new();
-        while runs.len() < limit {
-            let ids = self.ids(status, &after, limit - runs.len()).await?;
-            let Some(last) = ids.last() else { break };
-            after.clone_from(last);
-            for id in ids {
-                let run = match self.catalog.state(&id).await {
-                    Ok(state) => state.and_then(|state| state.run).map(|head| head.info),
-                    Err(failure) if failure.reason() == Reason::Incompatible => {
-                        let detail = format!("its state is unreadable: {}", failure.detail());
-                        Some(RunInfo { status: RunStatus::Blocked, detail, ..RunInfo::default() })
-                    }
-                    Err(failure) => return Err(unavailable(failure)),
-                };
-                if let Some(run) = run.filter(|run| status.is_none_or(|status| status == run.status)) {
-                    runs.push(Listed {
-                        id,
-                        run: RunInfo { progress: Value::Null, output: Value::Null, ..run },
-                    });
-                }
-            }
-        }
-        Ok(runs)
-    }
-
     pub(super) async fn head(&self, id: &str) -> Result<Head, Status> {
         let state = self.catalog.state(id).await.map_err(|failure| match failure.reason() {
             Reason::Incompatible => {

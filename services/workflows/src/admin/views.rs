@@ -12,40 +12,74 @@ use serde_json::Value;
 
 use super::{
     COUNTED_MAX,
-    stored::{Listed, Stored},
+    search::{Filter, Listed, attribute_value},
+    stored::{Stored, unavailable},
 };
 use crate::{
     contract::{RunInfo, RunStatus},
     head::INPUT_ROW,
     inbox::{self, Message, Source},
     journal::{self, Entry, Kind, Outcome},
-    value,
+    schedule, value,
 };
 
-pub(super) async fn list(
-    stored: &Stored,
-    request: &Request,
-    status: Option<RunStatus>,
-) -> Result<View, Status> {
-    let title = status.map_or_else(|| stored.workflow.to_owned(), |status| format!("Runs that are {status}"));
-    let mut view = View::new(title).lookup("Open the run with the id", &["run"]);
-    for status in RunStatus::ALL.into_iter().filter(|_| status.is_none()) {
-        let (name, count) = (status.to_string(), stored.ids(Some(status), "", COUNTED_MAX).await?.len());
+pub(super) async fn list(stored: &Stored, request: &Request, filter: &Filter) -> Result<View, Status> {
+    let subject = match (filter.statuses.first(), filter.attributes.first_key_value()) {
+        (Some(status), _) => Some(format!("Runs that are {status}")),
+        (_, Some((name, value))) => Some(format!("Runs with {}", attribute_value(name, value))),
+        _ => None,
+    };
+    let is_overview = subject.is_none();
+    let mut view = View::new(subject.unwrap_or_else(|| stored.workflow.to_owned()))
+        .lookup("Open the run with the id", &["run"])
+        .lookup("Find runs with the attribute NAME=VALUE", &["attribute"]);
+    if is_overview && !stored.settings.schedules.is_empty() {
+        view = view.table(schedules(stored).await?);
+    }
+    for status in RunStatus::ALL.into_iter().filter(|_| is_overview) {
+        let (name, count) =
+            (status.to_string(), stored.ids(&Filter::of_status(Some(status)), "", COUNTED_MAX).await?.len());
         let mut cell = Cell::from(count).tone(tone(status)).link(&["status", &name]);
         cell.text.extend((count == COUNTED_MAX).then_some('+'));
         view = view.field(&name, cell);
     }
     let after = request.after.get("Runs").cloned().unwrap_or_default();
-    let rows = stored.runs(status, after, PAGE_ROWS + 1).await?.into_iter().map(|Listed { id, run }| {
+    let rows = stored.runs(filter, after, PAGE_ROWS + 1).await?.into_iter().map(|Listed { id, run }| {
         let row = Row::new(Cell::from(&id).link(&["run", &id])).cell(status_cell(run.status));
         (id, row.cell(Cell::time(run.started_ms)).cell(run.version).cell(run.detail))
     });
     Ok(view.table(Table::new("Runs", &["Id", "Status", "Started", "Version", "Detail"]).page(rows)))
 }
 
+async fn schedules(stored: &Stored) -> Result<Table, Status> {
+    let mut table = Table::new("Schedules", &["Name", "Times", "Overlap", "Next", "Latest run", "Skipped"]);
+    for (name, defined) in &stored.settings.schedules {
+        let state = stored.catalog.state(&schedule::key(name)).await.map_err(unavailable)?;
+        let state = state.and_then(|state| state.schedule).unwrap_or_default();
+        let latest = state.last.map(|time| schedule::run_id(name, time));
+        let row =
+            Row::new(name).cell(defined.times.name()).cell(format!("{:?}", defined.overlap).to_lowercase());
+        let row = row.cell(state.due.or(state.next).map(Cell::time));
+        table.rows.push(row.cell(latest.map(|id| Cell::from(&id).link(&["run", &id]))).cell(state.skipped));
+    }
+    Ok(table)
+}
+
 pub(super) async fn run(stored: &Stored, request: &Request, id: &str, now: u64) -> Result<View, Status> {
     let head = stored.head(id).await?;
-    let RunInfo { status, detail, version, restarts, started_ms, since_ms, progress, output } = &head.info;
+    let RunInfo {
+        status,
+        detail,
+        version,
+        restarts,
+        started_ms,
+        since_ms,
+        progress,
+        output,
+        attributes,
+        untaken_signals,
+    } = &head.info;
+    let untaken = Vec::from_iter(untaken_signals.iter().map(|(name, count)| format!("{name} ({count})")));
     let mut view = View::new(id)
         .field("status", status_cell(*status))
         .field("started", Cell::time(*started_ms))
@@ -54,12 +88,17 @@ pub(super) async fn run(stored: &Stored, request: &Request, id: &str, now: u64) 
     view.notes.extend((!detail.is_empty()).then(|| Cell::from(detail).tone(tone(*status))));
     let optional = [
         ("restarts", (*restarts > 0).then(|| restarts.to_string())),
+        ("resumptions", (head.resumes > 0).then(|| head.resumes.to_string())),
+        ("untaken signals", (!untaken.is_empty()).then(|| untaken.join(", "))),
         ("parent", head.parent.as_ref().map(|it| format!("{} {}", it.workflow, it.id))),
         ("stopped by", head.stop.as_ref().filter(|_| !status.has_ended()).map(|it| it.message().to_owned())),
         ("cancellation", (head.is_cancelled && !status.has_ended()).then(|| "requested".to_owned())),
         ("trace", head.trace().trace_id()),
     ];
     view.fields.extend(optional.into_iter().filter_map(|(label, it)| Some((label.to_owned(), it?.into()))));
+    for attribute in attributes.iter().map(|(name, value)| attribute_value(name, value)) {
+        view = view.field("attribute", Cell::from(&attribute).link(&["attribute", &attribute]));
+    }
     if let Some((_, input)) = stored.rows(id, &INPUT_ROW[..1], 1).await?.first() {
         view = view.block("Input", &preview(input));
     }
@@ -73,7 +112,7 @@ pub(super) async fn run(stored: &Stored, request: &Request, id: &str, now: u64) 
         Table::new("Timeline", &["#", "Branch", "Operation", "Started", "Took", "Failures", "Result"]);
     let row = |number, entry| {
         let mut row = entry_row(number, &entry, &whole, *status);
-        if entry.kind == Kind::Undo && entry.is_blocked && !status.has_ended() {
+        if entry.outcome.is_none() && entry.error.is_some() && !status.has_ended() {
             row.actions
                 .push(Action::new("Skip", "skip").argument("id", id).confirm(format!("Give up {entry}?")));
         }
@@ -82,9 +121,12 @@ pub(super) async fn run(stored: &Stored, request: &Request, id: &str, now: u64) 
     view = view.table(page(stored, request, id, timeline, journal::ROWS, row).await?);
     if head.messages > 0 {
         let table = Table::new("Signals not taken", &["Name", "Arrived", "Value"]);
-        let row = |_, Message { source: Source::Signal(name) | Source::Child(name), at, value }| {
-            Row::new(name).cell(Cell::time(at)).cell(preview(&value))
-        };
+        let row = |_,
+                   Message {
+                       source: Source::Signal(name) | Source::Child(name) | Source::Grant(name),
+                       at,
+                       value,
+                   }| { Row::new(name).cell(Cell::time(at)).cell(preview(&value)) };
         view = view.table(page(stored, request, id, table, inbox::ROWS, row).await?);
     }
     view.actions = actions(id, *status);
@@ -99,7 +141,8 @@ fn actions(id: &str, status: RunStatus) -> Vec<Action> {
         action("Terminate").confirm(format!("End {id:?} without compensation?")),
         action("Signal").input("name", InputKind::Line).input("value", InputKind::Json),
     ];
-    retry.into_iter().chain(always).filter(|_| !status.has_ended()).collect()
+    let resume = (status == RunStatus::Failed).then(|| action("Resume").input("from", InputKind::Line));
+    retry.into_iter().chain(always).filter(|_| !status.has_ended()).chain(resume).collect()
 }
 
 /// Fills a table from the run's rows with this prefix.

@@ -6,18 +6,24 @@ use qmesh::{Context, Failure, Reason};
 use tokio::time::{Instant, sleep};
 
 use super::{REMINDER, RunState, Shared, report_to_parent};
-use crate::{contract::RunStatus, head::History, value};
+use crate::{contract::RunStatus, execution::Inner, head::History, value};
 
 /// How long a move or a shutdown waits for running attempts. Calls for the run wait too.
 const STOP_GRACE: Duration = Duration::from_secs(5);
 /// How often it looks whether they have ended.
 const STOP_POLL: Duration = Duration::from_millis(10);
+/// How long it then waits for the function's last changes.
+const STAGING_WAIT_MAX: Duration = Duration::from_millis(200);
 
 impl RunState {
     pub(crate) async fn load(&mut self, cx: &Context) -> Result<(), Failure> {
-        let Some(head) = self.run.as_ref().filter(|head| !head.info.status.has_ended()) else {
-            return Ok(());
+        let Some(head) = &self.run else {
+            self.load_schedule(cx);
+            return self.load_limiter(cx).await;
         };
+        if head.info.status.has_ended() {
+            return Ok(());
+        }
         let history = match cx.rows().await {
             Ok(rows) => History::read(head, &rows).map_err(|why| format!("{why}; import a backup")),
             Err(damage) if damage.reason() == Reason::Incompatible => Err(damage.detail().to_owned()),
@@ -30,8 +36,10 @@ impl RunState {
         Ok(())
     }
 
-    pub(crate) async fn remind(&mut self, cx: &Context) -> Result<(), Failure> {
+    pub(crate) async fn remind(&mut self, cx: &Context) -> Result<(), String> {
         match (&self.run, &self.execution) {
+            (None, _) if self.limiter.is_some() => self.remind_limiter(cx),
+            (None, _) => self.remind_schedule(cx).await?,
             (Some(head), _) if head.info.status.has_ended() => {
                 // The retention may have been raised since.
                 let expiry = value::later(head.info.since_ms, cx.dependency::<Shared>().settings.retention);
@@ -41,12 +49,14 @@ impl RunState {
                     cx.remind_at(REMINDER, value::system_time(expiry));
                 }
             }
-            (Some(head), Some(_)) if head.info.status == RunStatus::Blocked => self.relaunch(cx, |_| ()),
+            (Some(head), Some(_)) if head.info.status == RunStatus::Blocked || self.is_yielded => {
+                self.relaunch(cx, |_| ())
+            }
             (_, Some(execution)) => {
                 execution.notify();
                 self.save(cx);
             }
-            (_, None) => self.load(cx).await?,
+            (_, None) => self.load(cx).await.map_err(|failure| failure.to_string())?,
         }
         Ok(())
     }
@@ -63,6 +73,14 @@ impl RunState {
         while is_running() && Instant::now() < deadline {
             sleep(STOP_POLL).await;
         }
+        if hand_over_attempts(&mut execution.inner.lock()) {
+            execution.driver.wake();
+            let is_staged = |inner: &Inner| inner.staged.summary.revision == inner.history.journal.revision;
+            let deadline = Instant::now() + STAGING_WAIT_MAX;
+            while !is_staged(&execution.inner.lock()) && Instant::now() < deadline {
+                sleep(STOP_POLL).await;
+            }
+        }
         self.write(cx);
     }
 
@@ -70,7 +88,8 @@ impl RunState {
     pub(crate) async fn delete(&mut self, cx: &Context) {
         match &self.run {
             Some(head) if head.info.status.has_ended() => report_to_parent(cx, head),
-            _ => {
+            None => self.grant_all(cx),
+            Some(_) => {
                 if let Err(why) = self.load(cx).await {
                     tracing::warn!(target: "qmesh::workflow", %why, "the children of a deleted run are not cancelled");
                 }
@@ -79,4 +98,16 @@ impl RunState {
         }
         cx.delete_entity();
     }
+}
+
+/// Records that no crash has interrupted the open attempts. Returns whether there are any.
+fn hand_over_attempts(Inner { history, open, unsent, .. }: &mut Inner) -> bool {
+    let mut has_any = !unsent.is_empty();
+    for &number in open.keys() {
+        if history.journal[number].process.is_some() {
+            history.journal.update(number, |entry| entry.process = None);
+            has_any = true;
+        }
+    }
+    has_any
 }

@@ -1,21 +1,15 @@
-//! Parallel branches. A fork ends only after all its branches, so no operation outlives the code that began it.
+//! Parallel branches.
 
-use std::{
-    sync::Arc,
-    task::{Context, Poll, Waker},
-};
+use std::{collections::BTreeMap, fmt, pin::pin, sync::Arc};
 
-use futures_util::{
-    FutureExt as _, StreamExt as _,
-    future::BoxFuture,
-    stream::{self, FuturesUnordered},
-};
+use futures_util::future::BoxFuture;
+use serde::Serialize;
 
-use super::Flow;
+use super::{Flow, group::Erased};
 use crate::{
-    execution::mismatch,
-    journal::{Entry, Kind, Outcome},
-    operation::{Operation, Scope},
+    fingerprint,
+    ids::mix,
+    journal::{Entry, Kind},
     stop::Stop,
 };
 
@@ -37,34 +31,61 @@ pub trait Branch<'f, T>: Send {
     fn run(self, flow: &'f mut Flow) -> Self::Future;
 }
 
-/// A branch that leaves its value in a variable of its caller.
-type Erased<'a> = Box<dyn FnOnce(Flow) -> BoxFuture<'a, Result<(), Stop>> + Send + 'a>;
+/// The branches of [`Flow::each`]. Set their limit, then await them.
+#[must_use = "no branch starts until this is awaited"]
+pub struct Each<'a, T> {
+    limit: Option<usize>,
+    start: Box<dyn FnOnce(Option<usize>) -> Values<'a, T> + Send + 'a>,
+}
+
+type Values<'a, T> = BoxFuture<'a, Result<Vec<T>, Stop>>;
 
 const HAS_VALUE: &str = "a branch that has succeeded has left its value";
 
 impl Flow {
-    /// Runs one branch for each item, concurrently, and returns their values in the order of the items. That order
-    /// must be the same in each replay, so they must not come from a `HashMap`.
+    /// Runs one branch for each item, concurrently, and returns their values in the order of the items. A replay with
+    /// other items, or another order, blocks the run. So they must not come from a `HashMap`.
     ///
-    /// The first error cancels the other branches, and is returned once they have ended.
+    /// The first error cancels the other branches. It is returned once all have ended and are
+    /// [compensated](Self::undo).
+    ///
+    /// Branches may share state, since a replay hands them their results in the same order.
+    pub fn each<'a, I: Serialize + Send + 'a, T: Send + 'a>(
+        &'a mut self,
+        name: &'a str,
+        items: impl IntoIterator<Item = I>,
+        branch: impl AsyncFnOnce(&mut Self, I) -> Result<T, Stop> + for<'f> Function<'f, I, T> + Clone + 'a,
+    ) -> Each<'a, T> {
+        let items = Vec::from_iter(items);
+        let start = move |width| -> Values<'a, T> {
+            match items.iter().map(fingerprint::of_value).collect::<Result<Vec<_>, _>>() {
+                Ok(hashes) => {
+                    let content = hashes.iter().copied().fold(0, mix) | 1;
+                    let entry = Entry { content, width, ..Entry::new(Kind::All, name) };
+                    self.fork_items(entry, labels(hashes).zip(items).collect(), branch)
+                }
+                Err(why) => {
+                    Box::pin(self.execution.block(format!("an item of `{name}` cannot be encoded: {why}")))
+                }
+            }
+        };
+        Each { limit: None, start: Box::new(start) }
+    }
+
+    /// Like [`each`](Self::each), but a replay notices only if the number of items has changed.
+    #[deprecated(
+        note = "use `each`, which blocks a run whose items have changed; running runs can switch to it"
+    )]
     pub fn all<'a, I: Send + 'a, T: Send + 'a>(
         &'a mut self,
         name: &'a str,
         items: impl IntoIterator<Item = I>,
         branch: impl AsyncFnOnce(&mut Self, I) -> Result<T, Stop> + for<'f> Function<'f, I, T> + Clone + 'a,
     ) -> BoxFuture<'a, Result<Vec<T>, Stop>> {
-        let items = Vec::from_iter(items);
-        Box::pin(async move {
-            let (mut values, mut branches) = (Vec::from_iter(items.iter().map(|_| None)), Vec::new());
-            for (item, value) in items.into_iter().zip(&mut values) {
-                branches.push(erase(WithItem(branch.clone(), item), value));
-            }
-            self.fork(Kind::All, name, branches).await?;
-            Ok(values.into_iter().flatten().collect())
-        })
+        self.fork_items(Entry::new(Kind::All, name), (0..).zip(items).collect(), branch)
     }
 
-    /// Like [`all`](Self::all), for two different branches.
+    /// Like [`each`](Self::each), for two different branches.
     #[expect(clippy::missing_panics_doc, reason = "the invariant is this module's own")]
     pub fn join<'a, A: Send + 'a, B: Send + 'a>(
         &'a mut self,
@@ -74,15 +95,16 @@ impl Flow {
     ) -> BoxFuture<'a, Result<(A, B), Stop>> {
         Box::pin(async move {
             let (mut one, mut other) = (None, None);
-            self.fork(Kind::All, name, vec![erase(first, &mut one), erase(second, &mut other)]).await?;
+            let branches = vec![erase(0, first, &mut one), erase(1, second, &mut other)];
+            self.fork(Entry::new(Kind::All, name), branches).await?;
             Ok(one.zip(other).expect(HAS_VALUE))
         })
     }
 
     /// Returns the value or the error of the branch that ends first. Nest races for more than two.
     ///
-    /// The other branch is cancelled and [compensated](Self::undo) before this returns. Its running step is
-    /// dropped, but a call that may have taken effect is repeated until it has a response.
+    /// The other branch is cancelled and [compensated](Self::undo) before this returns, and after an error the first
+    /// one too. The loser's running step is dropped, but a call that may have taken effect is repeated until it has a response.
     #[expect(clippy::missing_panics_doc, reason = "the invariant is this module's own")]
     pub fn race<'a, T: Send + 'a>(
         &'a mut self,
@@ -92,84 +114,80 @@ impl Flow {
     ) -> BoxFuture<'a, Result<T, Stop>> {
         Box::pin(async move {
             let (mut one, mut other) = (None, None);
-            let winner =
-                self.fork(Kind::Race, name, vec![erase(first, &mut one), erase(second, &mut other)]).await?;
+            let branches = vec![erase(0, first, &mut one), erase(1, second, &mut other)];
+            let winner = self.fork(Entry::new(Kind::Race, name), branches).await?;
             Ok(if winner == Some(0) { one } else { other }.expect(HAS_VALUE))
         })
     }
 
-    /// Returns the winner of a race.
-    async fn fork(&self, kind: Kind, name: &str, branches: Vec<Erased<'_>>) -> Result<Option<usize>, Stop> {
-        let fork = self.begin(Entry { fingerprint: branches.len() as u64, ..Entry::new(kind, name) }).await;
-        let (mut first, has_ended) = fork.read(|entry| (entry.first, entry.outcome.is_some()));
-        let scope =
-            Scope { cancelled: self.scope.cancelled.child_token(), lost: self.scope.lost.child_token() };
-        let (mut result, mut ends) = (Ok(None), self.start(fork, &scope, branches));
-        while let Some((index, ended)) = ends.next().await {
-            let decides = kind == Kind::Race || ended.is_err();
-            let contradicts_journal =
-                if decides { has_ended && first.is_none() } else { first == Some(index) };
-            if contradicts_journal {
-                let what = format!("branch {index} of {kind} `{name}` ends differently than in the journal");
-                return self.execution.block(mismatch(what)).await;
+    /// Each item comes with the label of its branch.
+    fn fork_items<'a, I: Send + 'a, T: Send + 'a>(
+        &'a self,
+        entry: Entry,
+        items: Vec<(u64, I)>,
+        branch: impl for<'f> Function<'f, I, T> + Clone + 'a,
+    ) -> Values<'a, T> {
+        Box::pin(async move {
+            let (mut values, mut branches) = (Vec::from_iter(items.iter().map(|_| None)), Vec::new());
+            for ((label, item), value) in items.into_iter().zip(&mut values) {
+                branches.push(erase(label, WithItem(branch.clone(), item), value));
             }
-            if decides && first.is_none() {
-                fork.replayed().await;
-                first = Some(fork.update(|entry| *entry.first.insert(index)));
-            }
-            if first == Some(index) {
-                result = ended.map(|()| first);
-                scope.cancelled.cancel();
-                // A cancellation from outside still waits for running steps.
-                if kind == Kind::Race && !self.scope.cancelled.is_cancelled() {
-                    scope.lost.cancel();
-                }
-            }
-        }
-        if !has_ended {
-            fork.replayed().await;
-        }
-        self.execution.inner.lock().branches += 1;
-        if !has_ended {
-            if kind == Kind::Race && !self.execution.cancelled.is_cancelled() {
-                Box::pin(self.execution.undo(Some(fork.number))).await;
-            }
-            fork.end(result.clone().map_or_else(Outcome::Stopped, |_| Outcome::Done));
-        }
-        result
-    }
-
-    /// Runs each branch up to its first open operation. `FuturesUnordered` alone could yield before that.
-    fn start<'a>(
-        &self,
-        fork: Operation<'_>,
-        scope: &Scope,
-        branches: Vec<Erased<'a>>,
-    ) -> stream::BoxStream<'a, (usize, Result<(), Stop>)> {
-        let (mut ended, running) = (Vec::new(), FuturesUnordered::new());
-        self.execution.inner.lock().branches -= 1;
-        for (index, branch) in branches.into_iter().enumerate() {
-            self.execution.inner.lock().branches += 1;
-            let (execution, scope) = (Arc::clone(&self.execution), scope.clone());
-            let flow = Self { execution, branch: Some((fork.number, index)), scope };
-            let mut branch = branch(flow).map(move |result| (index, result));
-            match branch.poll_unpin(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(end) => ended.push(end),
-                Poll::Pending => running.push(branch),
-            }
-        }
-        stream::iter(ended).chain(running).boxed()
+            self.fork(entry, branches).await?;
+            Ok(values.into_iter().flatten().collect())
+        })
     }
 }
 
-fn erase<'a, T: Send>(branch: impl for<'f> Branch<'f, T> + 'a, value: &'a mut Option<T>) -> Erased<'a> {
-    Box::new(move |mut flow| {
+/// Labels branches by the hashes of their items, and equal items by their order.
+fn labels(hashes: Vec<u64>) -> impl Iterator<Item = u64> {
+    let mut counts = BTreeMap::<u64, u64>::new();
+    hashes.into_iter().map(move |hash| mix(hash, *counts.entry(hash).and_modify(|it| *it += 1).or_default()))
+}
+
+fn erase<'a, T: Send>(
+    label: u64,
+    branch: impl for<'f> Branch<'f, T> + 'a,
+    value: &'a mut Option<T>,
+) -> Erased<'a> {
+    let run = move |mut flow: Flow| -> BoxFuture<'a, Result<(), Stop>> {
         Box::pin(async move {
-            let result = branch.run(&mut flow).await;
+            let state = Arc::clone(&flow.state);
+            let result = state.unless_abandoned(pin!(branch.run(&mut flow))).await;
             flow.leave().await;
             result.map(|it| *value = Some(it))
         })
-    })
+    };
+    Erased { label, run: Box::new(run) }
+}
+
+// === impl Each ===
+
+impl<T> Each<'_, T> {
+    /// Runs at most this many branches at once, and starts them in the order of their items. A fork that has begun
+    /// keeps its limit, even if the code changes.
+    ///
+    /// # Panics
+    /// If `branches` is 0.
+    pub const fn limit(mut self, branches: usize) -> Self {
+        assert!(branches > 0, "at least one branch has to run");
+        self.limit = Some(branches);
+        self
+    }
+}
+
+impl<'a, T> IntoFuture for Each<'a, T> {
+    type Output = Result<Vec<T>, Stop>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        (self.start)(self.limit)
+    }
+}
+
+impl<T> fmt::Debug for Each<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Each").field("limit", &self.limit).finish_non_exhaustive()
+    }
 }
 
 // === impl Function, Branch ===

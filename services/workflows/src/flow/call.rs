@@ -13,6 +13,8 @@ use crate::{
     attempts::Policy,
     fingerprint,
     journal::{Entry, Kind, Outcome},
+    limit::Limit,
+    loss::Loss,
     value::{self, VALUE_BYTES_MAX},
 };
 
@@ -29,18 +31,19 @@ impl Flow {
     /// Repeats a call until it has a response, and records that. The service's own error is a response.
     ///
     /// The call takes effect **once** at a durable receiver, and at least once at any other. It keeps its key and
-    /// options, but not its client's layers or codec. If it returns a [`Failure`], it has had no effect.
+    /// options, but not its client's layers or codec. If it returns a [`Failure`], it has had no effect, unless a handler
+    /// that is not durable has panicked halfway, or an operator has skipped the call.
     pub fn call<C: Storable>(&mut self, name: &str, call: C) -> FlowCall<'_, C> {
         FlowCall { flow: self, name: name.to_owned(), policy: Policy::DEFAULT, call }
     }
 
-    /// Registers a call that is made if the run fails or is cancelled, or if this branch loses a race. Such
+    /// Registers a call that is made if the run fails or is cancelled, or if its branch loses a race or belongs to a fork that fails. Such
     /// *compensations* run one by one, latest first.
     ///
     /// Register it right after the call that it undoes. To undo a step, register it before, since a step can have
     /// an effect without a result; it must then tolerate that the step has not happened.
     pub fn undo(&mut self, name: &str, call: impl Storable) {
-        self.execution.enter(self.branch, self.call_entry(Kind::Undo, name, call.store()));
+        self.enter(self.call_entry(Kind::Undo, name, call.store()));
     }
 
     fn call_entry(&self, kind: Kind, name: &str, call: Result<StoredCall, Failure>) -> Entry {
@@ -82,6 +85,12 @@ impl<C> FlowCall<'_, C> {
         self.policy.concurrency = Some(limit);
         self
     }
+
+    /// Lets each attempt wait for a limit that holds for the whole mesh. A call can have several.
+    pub fn limit(mut self, limit: Limit) -> Self {
+        limit.add_to(&mut self.policy.limits);
+        self
+    }
 }
 
 impl<'a, C: Storable + 'a> IntoFuture for FlowCall<'a, C> {
@@ -93,11 +102,16 @@ impl<'a, C: Storable + 'a> IntoFuture for FlowCall<'a, C> {
         Box::pin(async move {
             let operation = flow.begin(flow.call_entry(Kind::Call, &name, call.store())).await;
             let calling = async { operation.check_size(operation.call(&flow.scope, &policy).await).await };
-            let why = match operation.run(calling.boxed()).await {
-                Outcome::Response(response) => match call.decode(&response) {
-                    Ok(output) => return output,
-                    Err(why) => why.detail().to_owned(),
-                },
+            let why = match flow.finish(operation, calling.boxed()).await {
+                Outcome::Response(response) => {
+                    let loss = call.reencode(&response).map(|kept| Loss::between(&response.body, &kept));
+                    let decoded = call.decode(&response).map_err(|why| why.detail().to_owned());
+                    match decoded.and_then(|it| operation.check_loss(&loss.unwrap_or_default()).map(|()| it))
+                    {
+                        Ok(output) => return output,
+                        Err(why) => why,
+                    }
+                }
                 Outcome::Failure(failure) => return C::failed(failure),
                 Outcome::Stopped(stop) => {
                     return C::failed(Failure::new(

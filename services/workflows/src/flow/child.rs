@@ -3,17 +3,21 @@
 use std::marker::PhantomData;
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use qmesh::{ServiceClient as _, durable::Storable as _};
+use qmesh::{
+    ServiceClient as _,
+    durable::{Storable as _, StoredCall},
+};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use xxhash_rust::xxh3::xxh3_128;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::Flow;
 use crate::{
     client::Workflow,
     contract::{Parent, RunsClient},
-    fingerprint,
+    fingerprint, ids,
     journal::{ChildRun, Entry, Kind},
+    reading,
     stop::Stop,
     value::{self, NAME_BYTES_MAX},
 };
@@ -36,7 +40,7 @@ impl Flow {
     /// is the child, and the operation ends once the child is compensated.
     ///
     /// The child's id is `PARENT/NAME`. Further children with this name get `/2`, `/3` and so on, and `PARENT~1`
-    /// stands for the parent after its first restart.
+    /// stands for the parent after its first restart. If another run has that id, it gets a suffix.
     pub fn child<I: Serialize + DeserializeOwned, O>(
         &mut self,
         name: &str,
@@ -48,24 +52,42 @@ impl Flow {
         Child { flow: self, name, workflow, id: None, input, is_tuple, output: PhantomData }
     }
 
+    /// The entry of a child, with the call that starts it.
     fn child_entry(
         &self,
         name: &str,
         workflow: &str,
         id: Option<String>,
-        input: Value,
+        input: &Value,
         is_tuple: bool,
     ) -> Result<Entry, String> {
-        let execution = &*self.execution;
-        let fingerprint = fingerprint::of_child(workflow, id.as_deref(), &input, is_tuple);
-        let (id, number) =
-            (id.unwrap_or_else(|| self.child_id(name)), execution.inner.lock().history.journal.len());
-        let operation = execution.operation_id(number);
-        let parent = Parent { workflow: execution.workflow.clone(), id: self.id(), operation };
-        let call = self.client_named::<RunsClient>(workflow).by_key(&id).start_child(input, parent).store();
-        let call = Some(call.map_err(|failure| failure.detail().to_owned())?.into());
-        let child = Some(ChildRun { workflow: workflow.to_owned(), id, is_cancelled: false });
-        Ok(Entry { fingerprint, call, child, ..Entry::new(Kind::Child, name) })
+        let fingerprint = fingerprint::of_child(workflow, id.as_deref(), input, is_tuple);
+        let (id, mut entry) = (
+            id.unwrap_or_else(|| self.child_id(name)),
+            Entry { fingerprint, ..Entry::new(Kind::Child, name) },
+        );
+        let operation = {
+            let (head, journal) = (&self.execution.head, &self.execution.inner.lock().history.journal);
+            entry.key = ids::new_key(head, journal, &entry, 0);
+            ids::of_operation(head, journal.len(), &entry)
+        };
+        entry.call = Some(self.child_start(workflow, &id, input, operation)?.into());
+        Ok(Entry {
+            child: Some(ChildRun { workflow: workflow.to_owned(), id, is_cancelled: false }),
+            ..entry
+        })
+    }
+
+    fn child_start(
+        &self,
+        workflow: &str,
+        id: &str,
+        input: &Value,
+        operation: String,
+    ) -> Result<StoredCall, String> {
+        let parent = Parent { workflow: self.execution.workflow.clone(), id: self.id(), operation };
+        let start = self.client_named::<RunsClient>(workflow).by_key(id).start_child(input.clone(), parent);
+        start.store().map_err(|failure| failure.detail().to_owned())
     }
 
     fn child_id(&self, name: &str) -> String {
@@ -74,9 +96,13 @@ impl Flow {
             0 => format!("{}/{name}", self.execution.id),
             restarts => format!("{}~{restarts}/{name}", self.execution.id),
         };
-        let id = if earlier == 0 { id } else { format!("{id}/{}", earlier + 1) };
-        if id.len() <= NAME_BYTES_MAX { id } else { format!("{:032x}", xxh3_128(id.as_bytes())) }
+        fitted(if earlier == 0 { id } else { format!("{id}/{}", earlier + 1) })
     }
+}
+
+/// Replaces an id that is too long by its hash.
+fn fitted(id: String) -> String {
+    if id.len() <= NAME_BYTES_MAX { id } else { format!("{:032x}", xxh3_128(id.as_bytes())) }
 }
 
 impl<O> Child<'_, O> {
@@ -93,13 +119,20 @@ impl<'a, O: DeserializeOwned + 'a> IntoFuture for Child<'a, O> {
     fn into_future(self) -> Self::IntoFuture {
         let Self { flow, name, workflow, id, input, is_tuple, .. } = self;
         Box::pin(async move {
-            let operation =
-                match input.and_then(|input| flow.child_entry(&name, workflow, id, input, is_tuple)) {
-                    Ok(entry) => flow.begin(entry).await,
-                    Err(why) => flow.execution.block(format!("child `{name}` cannot be stored: {why}")).await,
-                };
-            let outcome = operation.run(operation.child(&flow.scope).boxed()).await;
-            operation.result(outcome, |it| value::from_json(&value::decode(it)?)).await
+            let is_derived = id.is_none();
+            let entry = |input| Ok((flow.child_entry(&name, workflow, id, &input, is_tuple)?, input));
+            let (operation, input) = match input.and_then(entry) {
+                Ok((entry, input)) => (flow.begin(entry).await, input),
+                Err(why) => flow.execution.block(format!("child `{name}` cannot be stored: {why}")).await,
+            };
+            let fallback = || {
+                let first =
+                    operation.read(|entry| entry.child.clone()).map(|child| child.id).unwrap_or_default();
+                let id = fitted(format!("{first}~{:016x}", xxh3_64(operation.id().as_bytes())));
+                flow.child_start(workflow, &id, &input, operation.id()).map(|start| (id, start))
+            };
+            let child = operation.child(&flow.scope, is_derived.then_some(&fallback));
+            operation.result(flow.finish(operation, child.boxed()).await, reading::decode).await
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Steps: any code with effects, retried until it has a result.
 
-use std::{fmt, marker::PhantomData, time::Duration};
+use std::{fmt, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use qmesh::Backoff;
@@ -10,8 +10,11 @@ use super::Flow;
 use crate::{
     attempts::{Attempt, Body, Policy},
     execution::UndoStep,
+    fingerprint,
     journal::{Entry, Kind, Outcome},
-    operation::{Operation, Scope},
+    limit::Limit,
+    loss,
+    operation::{Decode, Operation, Scope},
     stop::Stop,
     value,
 };
@@ -23,7 +26,9 @@ pub struct Step<'a, T> {
     name: String,
     policy: Policy,
     body: Body<'a>,
-    result: PhantomData<fn() -> T>,
+    /// Their hash, or 0.
+    arguments: Result<u64, String>,
+    decode: Decode<T>,
 }
 
 impl Flow {
@@ -47,7 +52,8 @@ impl Flow {
             name: name.to_owned(),
             policy: Policy::DEFAULT,
             body: erase(body),
-            result: PhantomData,
+            arguments: Ok(0),
+            decode: loss::decode::<T>,
         }
     }
 
@@ -60,8 +66,23 @@ impl Flow {
         self.add_undo_step(name, erase(body));
     }
 
+    /// Like [`undo_step`](Self::undo_step), but each attempt gets a clone of `owned`, such as a client. So the body can
+    /// be an async closure.
+    pub fn undo_step_with<C, E, F>(
+        &mut self,
+        name: &str,
+        owned: C,
+        mut body: impl FnMut(C, Attempt) -> F + Send + 'static,
+    ) where
+        C: Clone + Send + 'static,
+        E: Into<Stop>,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+    {
+        self.undo_step(name, move |attempt| body(owned.clone(), attempt));
+    }
+
     fn add_undo_step(&self, name: &str, body: Body<'static>) {
-        let Some(number) = self.execution.enter(self.branch, Entry::new(Kind::Undo, name)) else { return };
+        let Some(number) = self.enter(Entry::new(Kind::Undo, name)) else { return };
         let step: UndoStep = Box::new(move |execution| {
             Box::pin(async move {
                 let operation = Operation { execution, number };
@@ -83,6 +104,15 @@ fn erase<'a, T: Serialize, E: Into<Stop>, F: Future<Output = Result<T, E>> + Sen
 }
 
 impl<T> Step<'_, T> {
+    /// Declares the values that decide the step's effect. A replay with other ones blocks the run, and they
+    /// determine [`Attempt::id`], whichever branch makes the step.
+    ///
+    /// Declare them if they come from state that branches share, or from a call or a child. Otherwise the id may name
+    /// another effect after a restore.
+    pub fn arguments(self, arguments: &(impl Serialize + ?Sized)) -> Self {
+        Self { arguments: fingerprint::of_value(arguments), ..self }
+    }
+
     /// Returns the error once this many attempts have failed (default: no limit). An interrupted one does not count.
     ///
     /// # Panics
@@ -99,9 +129,21 @@ impl<T> Step<'_, T> {
         self
     }
 
-    /// Drops an attempt after this time, and counts it as failed (default 5 min).
+    /// Drops an attempt after this time, and counts it as failed (default: 5 min, or none with a heartbeat timeout).
     pub const fn timeout(mut self, time: Duration) -> Self {
-        self.policy.timeout = time;
+        self.policy.timeout = Some(time);
+        self
+    }
+
+    /// Drops an attempt that sends no [heartbeat](Attempt::heartbeat) for this long, and counts it as failed.
+    pub const fn heartbeat_timeout(mut self, time: Duration) -> Self {
+        self.policy.heartbeat_timeout = Some(time);
+        self
+    }
+
+    /// Lets each attempt wait for a limit that holds for the whole mesh. A step can have several.
+    pub fn limit(mut self, limit: Limit) -> Self {
+        limit.add_to(&mut self.policy.limits);
         self
     }
 
@@ -121,11 +163,18 @@ impl<'a, T: DeserializeOwned + 'a> IntoFuture for Step<'a, T> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { flow, name, policy, body, .. } = self;
+        let Self { flow, name, policy, body, arguments, decode } = self;
         Box::pin(async move {
-            let operation = flow.begin(Entry::new(Kind::Step, &name)).await;
+            let operation = match arguments {
+                Ok(content) => flow.begin(Entry { content, ..Entry::new(Kind::Step, &name) }).await,
+                Err(why) => {
+                    flow.execution
+                        .block(format!("the arguments of step `{name}` cannot be encoded: {why}"))
+                        .await
+                }
+            };
             let step = async { operation.check_size(operation.step(&flow.scope, &policy, body).await).await };
-            operation.result(operation.run(step.boxed()).await, value::decode).await
+            operation.result(flow.finish(operation, step.boxed()).await, decode).await
         })
     }
 }

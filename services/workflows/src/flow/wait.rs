@@ -13,6 +13,7 @@ use crate::{
     inbox::Source,
     journal::{Entry, Kind, Outcome},
     operation::Resumed,
+    reading,
     stop::{Cause, Stop},
     value,
     waits::Expected,
@@ -25,6 +26,7 @@ pub struct Signal<'a, T> {
     flow: &'a Flow,
     name: String,
     timeout: Option<Duration>,
+    puts_back: bool,
     value: PhantomData<fn() -> T>,
 }
 
@@ -48,12 +50,16 @@ impl Flow {
             Resumed::Cancelled => Outcome::cancelled(),
             Resumed::Due | Resumed::Message(_) => Outcome::Done,
         });
-        if let Outcome::Stopped(stop) = operation.run(sleeping.boxed()).await { Err(stop) } else { Ok(()) }
+        if let Outcome::Stopped(stop) = self.finish(operation, sleeping.boxed()).await {
+            Err(stop)
+        } else {
+            Ok(())
+        }
     }
 
     /// Takes the oldest [signal](crate::Run::signal) with this name whose value is a `T`, and waits if there is none.
     pub fn signal<T: DeserializeOwned>(&mut self, name: &str) -> Signal<'_, T> {
-        Signal { flow: self, name: name.to_owned(), timeout: None, value: PhantomData }
+        Signal { flow: self, name: name.to_owned(), timeout: None, puts_back: false, value: PhantomData }
     }
 }
 
@@ -62,6 +68,12 @@ impl<T> Signal<'_, T> {
     pub fn within(self, time: Duration) -> Self {
         Self { timeout: Some(time), ..self }
     }
+
+    /// Returns the signal to the run's waiting signals if this branch loses a race, or belongs to a fork that fails.
+    /// Otherwise a signal that a loser has taken is only [reported](crate::RunInfo::untaken_signals).
+    pub fn put_back_if_lost(self) -> Self {
+        Self { puts_back: true, ..self }
+    }
 }
 
 impl<'a, T: DeserializeOwned + 'a> IntoFuture for Signal<'a, T> {
@@ -69,21 +81,24 @@ impl<'a, T: DeserializeOwned + 'a> IntoFuture for Signal<'a, T> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { flow, name, timeout, .. } = self;
+        let Self { flow, name, timeout, puts_back, .. } = self;
         Box::pin(async move {
             let until = timeout.map(|time| value::later(flow.execution.now(), time));
-            let operation = flow.begin(Entry { until, ..Entry::new(Kind::Signal, &name) }).await;
+            let operation = flow.begin(Entry { until, puts_back, ..Entry::new(Kind::Signal, &name) }).await;
             let expected = Expected { source: Source::Signal(name.clone()), fits: value::fits::<T> };
             let waiting = operation.wait(Some(&expected), &flow.scope).map(|resumed| match resumed {
                 Resumed::Message(value) => Outcome::Value(value),
                 Resumed::Cancelled => Outcome::cancelled(),
                 Resumed::Due => {
-                    Outcome::Stopped(Stop::new(Cause::Timeout, format!("signal `{name}` timed out")))
+                    let misfit =
+                        flow.execution.inner.lock().history.inbox.misfit(&expected.source, expected.fits);
+                    let hint =
+                        misfit.map(|why| format!("; one has arrived, but does not fit its type: {why}"));
+                    let why = format!("signal `{name}` timed out{}", hint.unwrap_or_default());
+                    Outcome::Stopped(Stop::new(Cause::Timeout, why))
                 }
             });
-            operation
-                .result(operation.run(waiting.boxed()).await, |it| value::from_json(&value::decode(it)?))
-                .await
+            operation.result(flow.finish(operation, waiting.boxed()).await, reading::decode).await
         })
     }
 }

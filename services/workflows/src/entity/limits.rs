@@ -1,0 +1,91 @@
+//! The entity of a [limit](crate::Limit).
+
+use std::time::Duration;
+
+use qmesh::{Code, Context, Failure, Outcome, Reason, ServiceClient as _, Status};
+
+use super::{REMINDER, RunState};
+use crate::{
+    contract::RunsClient,
+    limit::{self, Exchange, Exchanges},
+    limiter::Grants,
+    value,
+};
+
+/// How often a limiter repeats its grants, to which a run that no longer has its ticket responds by returning it. An
+/// unused limiter is deleted then.
+const GRANT_REPEAT: Duration = Duration::from_mins(1);
+
+impl RunState {
+    pub(super) fn exchange(&mut self, cx: &Context, run: &str, exchange: Exchange) -> Result<(), Status> {
+        if self.run.is_some() || !cx.key().starts_with(limit::KEY_PREFIX) {
+            return Err(Status::new(
+                Code::InvalidArgument,
+                format!("{:?} is not the key of a limit", cx.key()),
+            ));
+        }
+        self.limiter.get_or_insert_default().exchange(run, exchange);
+        self.grant(cx);
+        Ok(())
+    }
+
+    pub(super) async fn load_limiter(&mut self, cx: &Context) -> Result<(), Failure> {
+        let Some(limiter) = &mut self.limiter else { return Ok(()) };
+        limiter
+            .load(&cx.rows().await?)
+            .map_err(|why| Failure::new(Outcome::NotExecuted, Reason::Incompatible, why))
+    }
+
+    pub(super) fn remind_limiter(&mut self, cx: &Context) {
+        let (Some(limiter), now) = (&mut self.limiter, value::unix_ms(cx.node_ref().now())) else { return };
+        if limiter.is_unused(now) {
+            return cx.delete_entity();
+        }
+        if limiter.repeat_at_ms <= now {
+            send_grants(cx, limiter.tickets(false));
+        }
+        self.grant(cx);
+    }
+
+    /// Runs for `qmesh state delete`. The runs must not wait forever.
+    pub(super) fn grant_all(&self, cx: &Context) {
+        if let Some(limiter) = &self.limiter {
+            send_grants(cx, limiter.tickets(true));
+        }
+    }
+
+    fn grant(&mut self, cx: &Context) {
+        let (Some(limiter), now) = (&mut self.limiter, value::unix_ms(cx.node_ref().now())) else { return };
+        send_grants(cx, limiter.grant(now));
+        for (id, row) in std::mem::take(&mut limiter.changes) {
+            match row {
+                Some(row) => cx.put_row(&id, &row),
+                None => cx.delete_row(&id),
+            }
+        }
+        if !(now + 1..=value::later(now, GRANT_REPEAT)).contains(&limiter.repeat_at_ms) {
+            limiter.repeat_at_ms = value::later(now, GRANT_REPEAT);
+        }
+        let due = limiter.next_grant_ms().map_or(limiter.repeat_at_ms, |due| due.min(limiter.repeat_at_ms));
+        cx.remind_by(REMINDER, value::system_time(due));
+    }
+}
+
+fn send_grants(cx: &Context, grants: Grants) {
+    for (run, tickets) in grants {
+        cx.client_named::<RunsClient>(cx.service())
+            .by_key(&run)
+            .grant_tickets(cx.key(), tickets)
+            .after_commit(cx);
+    }
+}
+
+/// Sends a run's tickets to their limiters with this commit. Returns whether there were any.
+pub(super) fn send_exchanges(cx: &Context, exchanges: Exchanges) -> bool {
+    let has_any = !exchanges.is_empty();
+    for (limiter, exchange) in exchanges {
+        let limiter = cx.client_named::<RunsClient>(cx.service()).by_key(&limiter);
+        limiter.exchange_tickets(cx.key(), exchange).after_commit(cx);
+    }
+    has_any
+}

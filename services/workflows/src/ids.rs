@@ -1,0 +1,115 @@
+//! Derives the ids of operations and the nonces of children, so that a restored run derives the same ones. Pure.
+//!
+//! An operation with known arguments is identified by them. Any other is identified by its *lineage*, which hashes
+//! what its branch has seen before it. Neither depends on the order in which other branches have made progress.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
+
+use crate::{
+    contract::Parent,
+    fingerprint,
+    head::Head,
+    journal::{Entry, Journal, Kind, Outcome},
+};
+
+/// Starts the idempotency keys that are unique by construction. A run honours them even after its id is reused.
+pub(crate) const UNIQUE_KEY_PREFIX: &str = "qmesh:";
+/// A nonce starts with this many digits of a time, by which runs with the same id are ordered.
+const NONCE_TIME_DIGITS: usize = 11;
+
+/// The hash of a branch's operations so far, and of the values that have reached it from outside the mesh.
+///
+/// It leaves out the clock, and the values of calls and children. After a restore, those differ although the effects
+/// that follow them do not: a seat has another number, and its price must still be charged only once.
+#[derive(Debug)]
+pub(crate) struct Lineage(AtomicU64);
+
+impl Lineage {
+    pub(crate) const fn new(seed: u64) -> Self {
+        Self(AtomicU64::new(seed))
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Relaxed)
+    }
+
+    pub(crate) fn add(&self, value: u64) {
+        self.0.store(mix(self.get(), value), Relaxed);
+    }
+
+    pub(crate) fn add_operation(&self, entry: &Entry) {
+        if !matches!(entry.kind, Kind::Clock | Kind::Mark | Kind::Patch) {
+            self.add(xxh3_64(entry.name.as_bytes()));
+        }
+    }
+
+    pub(crate) fn add_outcome(&self, kind: Kind, outcome: &Outcome) {
+        self.add(match (kind, outcome) {
+            (Kind::Step | Kind::Signal, Outcome::Value(value)) => fingerprint::of_encoded(value),
+            _ => outcome.error().is_some().into(),
+        });
+    }
+}
+
+pub(crate) fn mix(seed: u64, value: u64) -> u64 {
+    xxh3_64_with_seed(&value.to_le_bytes(), seed)
+}
+
+/// The key of an entry that is about to join the journal. Runs of format 1 have none.
+pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u64) -> String {
+    if head.is_format_1() || !matches!(entry.kind, Kind::Step | Kind::Call | Kind::Child | Kind::Undo) {
+        return String::new();
+    }
+    let (what, earlier) = match entry.arguments_hash() {
+        0 => (lineage, 0),
+        arguments => (arguments, journal.count_like(entry)),
+    };
+    // A resumed run makes its calls anew. A step keeps its key unless its effect may have been undone.
+    let round = if entry.fingerprint == 0 { head.compensated_resumes } else { head.resumes };
+    let (Head { nonce, info, .. }, Entry { kind, name, .. }) = (head, entry);
+    let text = format!("{nonce} {} {round} {kind} {what} {earlier} {name}", info.restarts);
+    let mut key = format!("{:032x}", xxh3_128(text.as_bytes()));
+    while head.rejected_keys.contains(&key) {
+        key = format!("{:032x}", xxh3_128(key.as_bytes()));
+    }
+    key
+}
+
+/// The id of an operation, which no other operation of any run has.
+pub(crate) fn of_operation(head: &Head, number: usize, entry: &Entry) -> String {
+    match (&*entry.key, entry.kind) {
+        ("", _) => format!("{}-{}-{number}", head.nonce, head.info.restarts),
+        // `Parent::precedes` compares the part before the dash.
+        (key, Kind::Child) if head.resumes > 0 => format!("{}r{:08x}-{key}", head.nonce, head.resumes),
+        (key, Kind::Child) => format!("{}-{key}", head.nonce),
+        (key, _) => key.to_owned(),
+    }
+}
+
+/// The number of the child that has this [id](of_operation).
+pub(crate) fn find_child(head: &Head, journal: &Journal, operation: &str) -> Option<usize> {
+    let last = operation.rsplit('-').next()?;
+    let number = journal.child_with_key(last).or_else(|| last.parse().ok())?;
+    (number < journal.len() && of_operation(head, number, &journal[number]) == operation).then_some(number)
+}
+
+/// The idempotency key of a call.
+pub(crate) fn of_call(head: &Head, number: usize, entry: &Entry) -> String {
+    match &*entry.key {
+        "" => format!("{}-{}", of_operation(head, number, entry), entry.rejections),
+        key => format!("{UNIQUE_KEY_PREFIX}{key}-{}", entry.rejections),
+    }
+}
+
+pub(crate) fn nonce(unix_ms: u64, random: u64) -> String {
+    format!("{unix_ms:0NONCE_TIME_DIGITS$x}{random:016x}")
+}
+
+/// The nonce of a child of this workflow. `input` is the fingerprint of its input.
+pub(crate) fn child_nonce(parent: &Parent, workflow: &str, input: u64) -> String {
+    let time = parent.operation.get(..NONCE_TIME_DIGITS).and_then(|it| u64::from_str_radix(it, 16).ok());
+    let origin = format!("{} {} {workflow}", parent.workflow, parent.operation);
+    nonce(time.unwrap_or(0), xxh3_64_with_seed(origin.as_bytes(), input))
+}
