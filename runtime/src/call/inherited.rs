@@ -507,6 +507,13 @@ pub(crate) fn failed(reason: Reason, why: &str) {
     ended(HandlerEnd::Failed(reason));
 }
 
+/// Records that the current handler has returned this failure.
+#[cold]
+pub(crate) fn answered_with_failure(failure: &Failure) {
+    handler_notes::add_cause(failure.code(), failure.detail().to_owned());
+    ended(if failure.is_status() { HandlerEnd::ServiceError } else { HandlerEnd::Failed(failure.reason()) });
+}
+
 /// Records the result of the current handler, and the time of its reply if telemetry observes the handler.
 #[inline(never)]
 fn ended(ended: HandlerEnd) {

@@ -319,6 +319,11 @@ impl Failure {
         self.0.code
     }
 
+    /// Whether it was made from a service's [`Status`](crate::Status). Its reason then means no cancellation.
+    pub(crate) fn is_status(&self) -> bool {
+        self.0.reason == Reason::Cancelled && self.0.code.is_some()
+    }
+
     /// Returns the [gRPC error details](Self::with_status_details). Empty if there are none.
     #[must_use]
     pub fn status_details(&self) -> &[u8] {

@@ -319,11 +319,11 @@ impl RecordedCall {
     fn finish(&mut self, status: Result<Status, &Failure>) {
         if let Some((since, metered, method)) = self.measured.take() {
             metered.totals().end(names::end_of(status));
-            let recorded_status = status.unwrap_or_else(|failure| Status::Failed(failure.reason()));
+            let recorded_status = status.unwrap_or_else(Status::of_failure);
             metered.record_duration(method, recorded_status, since.elapsed());
         }
         if let Some(watched_call) = self.watched_call.take() {
-            watched_call.end(status.unwrap_or_else(|failure| Status::Failed(failure.reason())), status.err());
+            watched_call.end(status.unwrap_or_else(Status::of_failure), status.err());
         }
         let Some(mut span) = self.span.take() else { return };
         match status {

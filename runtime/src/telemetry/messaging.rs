@@ -188,17 +188,24 @@ impl MessageSpan {
 
     /// Marks the operation as failed, with a call's failure, or with a service error if `failure` is `None`.
     pub fn fail(&mut self, failure: Option<&Failure>) {
-        let status = failure.map_or(Status::ServiceError, |failure| Status::Failed(failure.reason()));
-        self.span.set(names::ERROR_TYPE, status.code());
-        self.failed = Some(status);
+        if let Some(code) = failure.and_then(Failure::code) {
+            self.span.set(names::ERROR_CODE, code.to_string());
+        }
+        let status = failure.map_or(Status::ServiceError, Status::of_failure);
+        self.mark_failed(status, failure.map_or("", Failure::detail));
     }
 
     /// Marks the operation as failed with the program's own error. The text is subject to
     /// [`trace_causes`](crate::Config::trace_causes).
     pub fn fail_with(&mut self, error: &str) {
-        self.fail(None);
+        self.mark_failed(Status::ServiceError, error);
+    }
+
+    fn mark_failed(&mut self, status: Status, cause: &str) {
+        self.span.set(names::ERROR_TYPE, status.code());
+        self.failed = Some(status);
         if self.records_causes {
-            error.clone_into(&mut self.cause);
+            cause.clone_into(&mut self.cause);
         }
     }
 
@@ -232,10 +239,9 @@ pub(super) fn start_below(
 
 impl Drop for MessageSpan {
     fn drop(&mut self) {
-        if self.cause.is_empty() {
-            self.span.end_internal(self.failed, Moment::now());
-        } else {
-            self.span.end_internal_with_error(&self.cause, Moment::now());
+        match self.failed.filter(|_| !self.cause.is_empty()) {
+            Some(status) => self.span.end_internal_with_error(status, &self.cause, Moment::now()),
+            None => self.span.end_internal(self.failed, Moment::now()),
         }
     }
 }

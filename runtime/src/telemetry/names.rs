@@ -142,6 +142,11 @@ impl Status {
         }
     }
 
+    /// A failure that carries a service's status counts as that service's error.
+    pub(crate) fn of_failure(failure: &Failure) -> Self {
+        if failure.is_status() { Self::ServiceError } else { Self::Failed(failure.reason()) }
+    }
+
     /// The value of [`RPC_STATUS`], and of [`ERROR_TYPE`] for a failure.
     pub(crate) const fn code(self) -> &'static str {
         match self {

@@ -145,7 +145,10 @@ impl Span {
     /// Records the failure of the call.
     pub(crate) fn end_failed(&mut self, failure: &Failure) {
         self.set(names::OUTCOME, names::outcome_code(failure.outcome()));
-        self.end_with_cause(Status::Failed(failure.reason()), failure.detail(), Moment::now());
+        if let Some(code) = failure.code() {
+            self.set(names::ERROR_CODE, code.to_string());
+        }
+        self.end_with_cause(Status::of_failure(failure), failure.detail(), Moment::now());
     }
 
     /// Ends a span that is not itself a call, such as the queue or handler span, at the given time.
@@ -160,8 +163,8 @@ impl Span {
         self.store_in_recorder(failed, at);
     }
 
-    /// Like [`end_internal`](Self::end_internal), for a span of the program that has returned an error.
-    pub(crate) fn end_internal_with_error(&mut self, error: &str, at: Moment) {
+    /// Like [`end_internal`](Self::end_internal), for work that has failed with the text `error`.
+    pub(crate) fn end_internal_with_error(&mut self, status: Status, error: &str, at: Moment) {
         let error = truncated(error, TEXT_BYTES_MAX);
         if let Some(RecorderSpan { open, .. }) = &mut self.retained {
             error.clone_into(&mut open.span.detail);
@@ -171,7 +174,7 @@ impl Span {
             span.set_status(SpanStatus::error(error.to_owned()));
             span.end_with_timestamp(at.wall.max(self.started));
         }
-        self.store_in_recorder(Some(Status::ServiceError), at);
+        self.store_in_recorder(Some(status), at);
     }
 
     fn store_in_recorder(&mut self, status: Option<Status>, at: Moment) {

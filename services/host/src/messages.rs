@@ -348,7 +348,7 @@ async fn notify(offer: &Arc<Offer>, message: &topics::Message, arguments: &[u8])
         Ok(Answer::Failed(failure)) | Err(failure) => Some(failure.detail()),
     };
     match (&mut span, &answer) {
-        (Some(span), Ok(Answer::Error { status, .. })) => span.fail_with(&status.message),
+        (Some(span), Ok(Answer::Error { status, .. })) => span.fail(Some(&Failure::from(status.clone()))),
         (Some(span), Ok(Answer::Failed(failure)) | Err(failure)) => span.fail(Some(failure)),
         _ => {}
     }

@@ -30,6 +30,15 @@ export interface Target {
 const badReply = (issues: string) => new Failure("unknown", "badReply", "INTERNAL", `the result is invalid: ${issues}`);
 const ignore = () => {};
 
+/** Gives an error the stack of the functions that await it, in place of the socket's. Successful calls pay nothing. */
+async function throwWithAsyncStack(error: Error): Promise<never> {
+  // The call's promise takes one microtask to adopt this one, and only then can V8 follow the chain.
+  await undefined;
+  await undefined;
+  Error.captureStackTrace(error, throwWithAsyncStack);
+  throw error;
+}
+
 export class Call {
   /** The result, or the stream once it is open. */
   readonly answer: Promise<unknown>;
@@ -134,12 +143,12 @@ export class Call {
       case REPLY:
         return this.target.download === true || frame[4] === true ? this.#open() : this.#succeed(frame[2]);
       case ERROR:
-        return this.fail(marked(new ServiceError(codeName(frame[2]), frame[3], frame[4] ?? undefined), frame[6]));
+        return this.#failWithAnswer(marked(new ServiceError(codeName(frame[2]), frame[3], frame[4] ?? undefined), frame[6]));
       case FAILURE: {
         const cancellation = frame[3] === "cancelled" ? this.#cancellation : undefined;
         const more = { retryAfter: frame[6] == null ? undefined : Number(frame[6]), ...(cancellation && { cause: cancellation.cause }) };
         const message = cancellation?.message ?? frame[5];
-        return this.fail(marked(new Failure(camelCase(frame[2]) as Outcome, camelCase(frame[3]), codeName(frame[4]), message, more), frame[7]));
+        return this.#failWithAnswer(marked(new Failure(camelCase(frame[2]) as Outcome, camelCase(frame[3]), codeName(frame[4]), message, more), frame[7]));
       }
       case ITEM:
         return this.#download?.push(frame[2]);
@@ -167,6 +176,11 @@ export class Call {
     this.#reject(error);
     this.#download?.end(error);
     this.#end();
+  }
+
+  #failWithAnswer(error: CallError): void {
+    if (!this.isStreaming) this.#resolve(throwWithAsyncStack(error));
+    this.fail(error);
   }
 
   #wait(): void {

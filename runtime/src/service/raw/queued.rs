@@ -151,7 +151,8 @@ impl AnyReply {
             (Self::ValueAfterUpload(reply), Err(error)) => reply.answer(Err(error), values),
             (Self::Items(reply), Ok(RawBody::Items(stream))) => reply.answer(Ok(stream), items),
             (Self::Items(reply), Err(error)) => reply.answer(Err(error), items),
-            (Self::OneWay, _) => {}
+            (Self::OneWay, Ok(_)) => {}
+            (Self::OneWay, Err(_)) => inherited::answered(false),
             (reply, Ok(_)) => {
                 let detail = "the handler ran, but its answer does not match the method's return type";
                 reply.fail(Failure::unknown(Reason::BadReply, detail));
@@ -161,7 +162,10 @@ impl AnyReply {
 
     fn fail(self, failure: Failure) {
         match self {
-            Self::OneWay => tracing::debug!(target: "qmesh::service", %failure, "a one-way send has failed"),
+            Self::OneWay => {
+                tracing::debug!(target: "qmesh::service", %failure, "a one-way send has failed");
+                inherited::answered_with_failure(&failure);
+            }
             Self::Value(reply) => reply.answer_with_failure(failure),
             Self::ValueAfterUpload(reply) => reply.answer_with_failure(failure),
             Self::Items(reply) => reply.answer_with_failure(failure),

@@ -154,7 +154,7 @@ impl<A: Answers> StreamReply<A> {
 
     /// Responds with a failure that the handler reported.
     pub(crate) fn answer_with_failure(mut self, failure: Failure) {
-        inherited::failed(failure.reason(), failure.detail());
+        inherited::answered_with_failure(&failure);
         self.fail(failure, inherited::report());
     }
 

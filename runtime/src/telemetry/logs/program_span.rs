@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{fields::Fields, node_log::NodeLog};
 use crate::telemetry::{
     moment::Moment,
-    names,
+    names::{self, Status},
     open_telemetry::{Context, KeyValue, trace::TraceContextExt as _},
     span::{Span, SpanParent},
     tracer::NewSpan,
@@ -102,7 +102,7 @@ impl ProgramSpan {
             error = error.map(|_| String::new());
         }
         match error {
-            Some(error) => span.end_internal_with_error(&error, Moment::now()),
+            Some(error) => span.end_internal_with_error(Status::ServiceError, &error, Moment::now()),
             None => span.end_internal(None, Moment::now()),
         }
     }

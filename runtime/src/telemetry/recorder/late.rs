@@ -157,12 +157,13 @@ impl Recorder {
     /// Stores the late span of a call that the mesh has failed.
     #[cold]
     pub(crate) fn failed(&self, call: &UnretainedFailure<'_>) {
+        let code = call.failure.code().map(|code| code.to_string());
         let late = LateCall {
             method: call.method,
             kind: call.shape.kind(call.is_served),
             since: call.since.unwrap_or_else(Instant::now),
-            status: Status::Failed(call.failure.reason()),
-            code: None,
+            status: Status::of_failure(call.failure),
+            code: code.as_deref(),
             detail: call.failure.detail(),
             trace: None,
         };
