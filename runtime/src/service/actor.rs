@@ -31,7 +31,7 @@ use crate::{
     call::{Failure, LogSpan, Reason},
     service::{
         Inbox, ServiceCore,
-        actor::runner::CallRunner,
+        actor::{runner::CallRunner, taken_batch::TakenBatch},
         lifecycle::{
             Factory, Lifecycle, NamedJob,
             warm_up::{WarmUp, WarmUpHook},
@@ -185,7 +185,8 @@ impl ServiceState {
     async fn run_calls(&mut self, actor: Mailbox) -> Result<(), ActorProcessingErr> {
         let (runner, now) = (&mut self.runner, Instant::now());
         let Some(batch) = runner.inbox.take(now) else { return Ok(()) };
-        let buffer = runner.run(batch.in_scope_of(&runner.core), now).await?;
+        let inbox = Arc::clone(&runner.inbox);
+        let buffer = runner.run(TakenBatch::new(inbox, batch.in_scope_of(&runner.core), now)).await?;
         if runner.inbox.finish(buffer, runner.last_method, runner.ended_at.unwrap_or_else(Instant::now)) {
             // Continue in a new message, so that other messages are handled before the next batch.
             let _is_delivered = actor.cast(ServiceMessage::Work);

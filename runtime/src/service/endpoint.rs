@@ -128,16 +128,17 @@ impl Endpoint {
         answer: oneshot::Receiver<Settled<T>>,
         now: Instant,
     ) -> impl Future<Output = Settled<T>> + Send + use<T> {
-        let cancel = envelope.conditions.cancel.clone();
         let unanswered = |_dropped| Settled::without_retries(Err(Failure::unanswered()));
-        let answer = async move { answer.await.unwrap_or_else(unanswered) };
-        match self.push(scope, envelope, answer, now) {
-            Either::Left(layered) => Either::Left(layered.settled),
-            Either::Right(answer) => {
-                let cancel = CancelOnDrop(cancel);
-                Either::Right(answer.inspect(|_| cancel.done()))
-            }
+        if let Some(layers) = &self.layers {
+            let answer = answer.map(move |answer| answer.unwrap_or_else(unanswered));
+            return Either::Left(self.through(layers, scope, envelope, answer).settled);
         }
+        let cancel = CancelOnDrop(envelope.conditions.cancel.clone());
+        self.inbox.push_one(scope, envelope, now);
+        Either::Right(answer.map(move |answer| {
+            cancel.done();
+            answer.unwrap_or_else(unanswered)
+        }))
     }
 
     /// As [`run`](Self::run), for a call that this node makes itself.
@@ -178,11 +179,12 @@ impl Endpoint {
         envelope: Envelope,
         now: Instant,
     ) -> Option<LayeredSend> {
+        let Some(layers) = &self.layers else {
+            self.inbox.push_one(scope, envelope, now);
+            return None;
+        };
         let sent = std::future::ready(Settled::without_retries(Ok(())));
-        match self.push(scope, envelope, sent, now) {
-            Either::Left(layered) => Some(LayeredSend::new(layered)),
-            Either::Right(_queued) => None,
-        }
+        Some(LayeredSend::new(self.through(layers, scope, envelope, sent)))
     }
 
     /// As [`send`](Self::send), for a one-way send that this node makes itself.
@@ -199,24 +201,16 @@ impl Endpoint {
         Ok(self.send(&self.own_scope, envelope, now))
     }
 
-    /// Queues a call and returns `answer`, the future of its response, or else passes the call to the layers.
-    /// The layered future is boxed because it is large, and would otherwise inflate the future of every call.
-    fn push<T: LayeredAnswer, F>(
-        self: &Arc<Self>,
+    /// Passes a call to the layers. `answer` is the future of its response. The layered future is boxed because it is
+    /// large, and would otherwise inflate the future of every call.
+    fn through<T: LayeredAnswer>(
+        &self,
+        layers: &Arc<Layers>,
         scope: &Arc<CallScope>,
         envelope: Envelope,
-        answer: F,
-        now: Instant,
-    ) -> Either<LayeredCall<T>, F>
-    where
-        F: Future<Output = Settled<T>> + Send + 'static,
-    {
-        let Some(layers) = &self.layers else {
-            self.inbox.push_one(scope, envelope, now);
-            return Either::Right(answer);
-        };
-        let (layers, inbox) = (Arc::clone(layers), Arc::clone(&self.inbox));
-        Either::Left(layered::call(layers, inbox, Arc::clone(scope), envelope, answer))
+        answer: impl Future<Output = Settled<T>> + Send + 'static,
+    ) -> LayeredCall<T> {
+        layered::call(Arc::clone(layers), Arc::clone(&self.inbox), Arc::clone(scope), envelope, answer)
     }
 
     /// Fails if a policy forbids this node to call the method, or a rate limit is reached.

@@ -108,8 +108,8 @@ struct Queue {
     overtaking: Vec<u64>,
     /// Buffers of finished batches, for reuse. Dropped when the service is idle.
     spare_buffers: Vec<VecDeque<Envelope>>,
-    /// A buffer of one call, which a service keeps while it is idle. `None` for an entity, since there may be
-    /// very many of them.
+    /// Whether it keeps a buffer of one call while it is idle. An entity does not, since there may be very many of them.
+    keeps_idle_buffer: bool,
     idle_buffer: Option<VecDeque<Envelope>>,
     /// When the calls that the actor is processing were queued.
     current_queued_at: Option<Instant>,
@@ -129,7 +129,7 @@ impl Inbox {
         let slots = Arc::new(Semaphore::new(capacity));
         let shedder = Shedder::new(name, Arc::clone(&slots), capacity, events);
         let mut inbox = Self::with_slots(Arc::new(shedder), slots, capacity);
-        inbox.queue.get_mut().idle_buffer = Some(VecDeque::new());
+        inbox.queue.get_mut().keeps_idle_buffer = true;
         inbox
     }
 
@@ -346,8 +346,11 @@ impl Inbox {
         queue.current_batch = Some(CurrentBatch { at: now, calls: batch.len() });
         queue.current_queued_at = Some(batch.queued_at);
         drop(queue);
-        let waited = now.saturating_duration_since(batch.queued_at).as_micros();
-        self.age.store(u64::try_from(waited).unwrap_or(u64::MAX), Relaxed);
+        // Only the replies of channels carry the age.
+        if Arc::strong_count(&self.age) > 1 {
+            let waited = now.saturating_duration_since(batch.queued_at).as_micros();
+            self.age.store(u64::try_from(waited).unwrap_or(u64::MAX), Relaxed);
+        }
         Some(batch)
     }
 
@@ -364,8 +367,8 @@ impl Inbox {
             self.throughput.nanos_per_call.store(queue.recent.nanos_per_call(), Relaxed);
         }
         if queue.waiting.is_empty() {
-            if let Some(idle_buffer) = queue.idle_buffer.as_mut().filter(|_| buffer.capacity() == 1) {
-                *idle_buffer = buffer;
+            if queue.keeps_idle_buffer && buffer.capacity() == 1 {
+                queue.idle_buffer = Some(buffer);
             }
             self.become_idle(queue);
             return false;
@@ -472,7 +475,7 @@ impl RecentWork {
 impl Queue {
     /// An empty buffer for a batch.
     fn spare_buffer(&mut self) -> VecDeque<Envelope> {
-        self.spare_buffers.pop().or_else(|| self.idle_buffer.as_mut().map(std::mem::take)).unwrap_or_default()
+        self.spare_buffers.pop().or_else(|| self.idle_buffer.take()).unwrap_or_default()
     }
 
     /// Notifies the actor of work, unless it has already been notified.

@@ -132,11 +132,11 @@ where
     ) -> Result<impl Future<Output = CallResult<R>> + use<C, A, R>, Failure> {
         let local = Arc::clone(&self.local);
         let queued = self.queue(node, &mut terms, now)?;
-        Ok(async move {
-            let ended = result(&local, timeout_at(terms.deadline(), queued).await);
+        Ok(timeout_at(terms.deadline(), queued).map(move |ended| {
+            let ended = result(&local, ended);
             terms.record_attempt_end(ended.report, ended.result.as_ref().map(answer::of_result::<C, _, _>));
             ended.result
-        })
+        }))
     }
 
     #[inline]

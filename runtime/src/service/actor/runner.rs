@@ -89,36 +89,39 @@ impl CallRunner {
         }
     }
 
-    /// Runs the calls of a batch in order, and returns its empty buffer. `now` is when the batch was
-    /// dequeued.
+    /// Runs the calls of a batch in order, and returns its empty buffer.
     ///
     /// # Errors
     /// A handler panicked. The calls that had not started are back in the queue.
-    pub(super) async fn run(
+    #[expect(
+        clippy::manual_async_fn,
+        reason = "an `async fn` would keep the batch twice, and be slower to move"
+    )]
+    pub(super) fn run(
         &mut self,
-        batch: Batch,
-        now: Instant,
-    ) -> Result<VecDeque<Envelope>, ActorProcessingErr> {
-        let mut taken = TakenBatch::new(Arc::clone(&self.inbox), batch, now);
-        while let Some(next) = taken.next_call().filter(|_| !self.core.is_discarded()) {
-            if next.waits_for_key() {
-                self.take_key(&mut taken);
-            } else if next.is_exclusive() {
-                let method = next.method_name();
-                self.run_exclusive(&mut taken, method).await?;
-            } else if let Some(placed) = self.place_in_parallel(&mut taken)? {
-                placed.await;
-                taken.now = None;
-            } else {
-                taken = self.run_shared(taken)?;
+        mut taken: TakenBatch,
+    ) -> impl Future<Output = Result<VecDeque<Envelope>, ActorProcessingErr>> {
+        async move {
+            while let Some(next) = taken.next_call().filter(|_| !self.core.is_discarded()) {
+                if next.waits_for_key() {
+                    self.take_key(&mut taken);
+                } else if next.is_exclusive() {
+                    let method = next.method_name();
+                    self.run_exclusive(&mut taken, method).await?;
+                } else if let Some(placed) = self.place_in_parallel(&mut taken)? {
+                    placed.await;
+                    taken.now = None;
+                } else {
+                    taken = self.run_shared(taken)?;
+                }
             }
+            if self.core.is_discarded() {
+                // Return the remaining calls to the queue, to run on the next state.
+                taken.hand_back();
+            }
+            (self.last_method, self.ended_at) = (taken.last_method, taken.now);
+            Ok(std::mem::take(&mut taken.batch.calls))
         }
-        if self.core.is_discarded() {
-            // Return the remaining calls to the queue, to run on the next state.
-            taken.hand_back();
-        }
-        (self.last_method, self.ended_at) = (taken.last_method, taken.now);
-        Ok(std::mem::take(&mut taken.batch.calls))
     }
 
     /// Offers the next `&self` call to other threads. Returns `None` if the actor must run it, and otherwise

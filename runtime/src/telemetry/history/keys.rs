@@ -75,7 +75,11 @@ impl KeySketch {
     /// Records a sampled call. `wait` is the age of the oldest call in its entity's queue.
     #[cold]
     pub(crate) fn sample(&self, key: &str, wait: Duration) {
-        self.add(truncated(key, NAME_BYTES_MAX), self.sampler.draw(FULLY_SAMPLED), millis(wait));
+        self.add(
+            truncated(key, NAME_BYTES_MAX),
+            self.sampler.draw(|calls| calls / FULLY_SAMPLED),
+            millis(wait),
+        );
     }
 
     /// Records the wait at an entity that has refused a call. The sample may miss such a key on a busy node.

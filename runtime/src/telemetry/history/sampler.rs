@@ -29,12 +29,11 @@ impl Sampler {
     }
 
     /// Schedules the next sample, and returns the number of calls that this one stands for. The gaps are random,
-    /// so that a periodic load is represented evenly. The first `fully_sampled` calls of a slot have none, and
-    /// later gaps grow with the count.
-    pub(super) fn draw(&self, fully_sampled: u64) -> u64 {
+    /// so that a periodic load is represented evenly. `mean_gap` returns their mean for the count so far.
+    pub(super) fn draw(&self, mean_gap: fn(u64) -> u64) -> u64 {
         let calls = self.calls();
         let random = Random::seeded(self.draws.fetch_add(1, Relaxed)).next();
-        let gap = random % (2 * (calls / fully_sampled) + 1);
+        let gap = random % (2 * mean_gap(calls) + 1);
         self.next.store(calls + gap, Relaxed);
         calls.saturating_sub(self.last.swap(calls, Relaxed)).max(1)
     }

@@ -18,7 +18,7 @@ use crate::{
 
 /// Maximum series of a node, each of at most 12 KiB. Further methods share the series `_OTHER`.
 const SERIES_MAX: usize = 384;
-/// The calls of a slot that are all measured. A million calls give about 400 samples.
+/// The calls of a slot that are all measured. A million calls give about 2,000 samples.
 const FULLY_SAMPLED: u64 = 32;
 /// The same for one-way sends. A sample costs as much as a whole send.
 const FULLY_SAMPLED_SENDS: u64 = 4;
@@ -167,13 +167,19 @@ impl Series {
     /// Starts to measure a call that began at `since`.
     #[cold]
     pub(crate) fn sample(self: &Arc<Self>, since: Instant) -> Sample {
-        Sample { series: Arc::clone(self), weight: self.sampler.draw(FULLY_SAMPLED), since }
+        // With gaps that grew like the count, a few late samples would decide the p99.
+        let weight = self.sampler.draw(|calls| if calls < FULLY_SAMPLED { 0 } else { calls.isqrt() });
+        Sample { series: Arc::clone(self), weight, since }
     }
 
     /// Like [`sample`](Self::sample), for a one-way send.
     #[cold]
     pub(crate) fn sample_send(self: &Arc<Self>, since: Instant) -> Sample {
-        Sample { series: Arc::clone(self), weight: self.sampler.draw(FULLY_SAMPLED_SENDS), since }
+        Sample {
+            series: Arc::clone(self),
+            weight: self.sampler.draw(|sends| sends / FULLY_SAMPLED_SENDS),
+            since,
+        }
     }
 
     /// Counts calls without sampling them.

@@ -35,7 +35,7 @@ async fn a_million_calls_are_counted_exactly_and_few_are_sampled() {
         }
     }
     let counts = read(&history, "s").calls[0].steps[0];
-    assert!((250..500).contains(&samples), "{samples}");
+    assert!((1500..2500).contains(&samples), "{samples}");
     assert_eq!(counts.calls, 1_000_000);
     assert_eq!(
         [counts.p50_us, counts.p99_us],
