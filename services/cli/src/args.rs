@@ -73,7 +73,7 @@ pub(crate) enum Command {
     Host(commands::host::Args),
     /// Inspect and change the entities, reminders and outboxes of a durable service.
     State(commands::state::Args),
-    /// List, show, signal, cancel, retry and export the runs of workflows.
+    /// List, show, signal, cancel, repair and export the runs of workflows.
     Workflow(commands::workflow::Args),
     /// Write one consistent backup of the durable services, the mailboxes and the policy.
     Backup(commands::backup::export::Args),

@@ -7,6 +7,7 @@ pub(crate) mod method;
 pub(crate) mod moments;
 pub(crate) mod names;
 pub(crate) mod one_of;
+pub(crate) mod pairs;
 pub(crate) mod plain;
 pub(crate) mod procfile;
 pub(crate) mod stock;

@@ -14,6 +14,7 @@ const DATA: &[&str] = &[
     "KEY",
     "MESSAGE_ID",
     "NAME=VALUE",
+    "OPERATION",
     "PREFIX",
     "RUN_ID",
     "SIGNAL_NAME",

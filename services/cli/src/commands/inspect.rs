@@ -48,7 +48,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TEXT", requires = "service")]
     search: Option<String>,
     /// Show a later page of a table. The previous page prints the value.
-    #[arg(long, value_name = "TABLE=CURSOR", value_parser = action::pair, requires = "service")]
+    #[arg(long, value_name = "TABLE=CURSOR", value_parser = crate::parse::pairs::parse_pair, requires = "service")]
     after: Vec<(String, String)>,
     #[command(flatten)]
     action: action::ActionArgs,

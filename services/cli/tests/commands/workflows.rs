@@ -34,10 +34,14 @@ impl Hotel for u32 {
 }
 
 async fn trip(flow: &mut Flow, steps: u32) -> Result<String, Stop> {
+    flow.set_attribute("steps", steps);
     for number in 0..steps {
         flow.step("plan", |_| async move { Ok::<_, Stop>(number) }).await?;
     }
-    let city = flow.signal("city").await?;
+    let city: String = flow.signal("city").await?;
+    if city.is_empty() {
+        return Err("the city is missing".into());
+    }
     flow.child("hotel", BOOKING, &()).await?;
     Ok(city)
 }
@@ -96,6 +100,11 @@ async fn an_operator_lists_shows_exports_signals_and_cancels_runs() {
     assert_eq!(ids("list tests.Trip --status blocked,waiting --after ODD --limit 1").await, ["long"]);
     expect(&host, "list --limit 2", 0, "tests.Trip has more runs").await;
     expect(&host, "show tests.Trip ODD", 0, "█").await;
+    assert_eq!(ids("list tests.Trip --attribute steps=120").await, ["long"]);
+    assert_eq!(ids("list --version 1 --since 1h --status waiting --limit 2").await, [ODD_ID, "long"]);
+    expect(&host, "list --until 1h", 0, "found no matching runs").await;
+    expect(&host, "cancel tests.Trip --version 2", 0, "no run matches").await;
+    expect(&host, "cancel tests.Trip --attribute steps=120 --dry-run", 0, "steps=120").await;
 
     for _ in 0..2 {
         expect(&host, "signal tests.Trip long tip -5 --idempotency-key once", 0, "sent").await;
@@ -113,11 +122,21 @@ async fn an_operator_lists_shows_exports_signals_and_cancels_runs() {
     expect(&host, "signal tests.Trip ODD city \"Oslo\"", 0, "sent").await;
     assert_eq!(TRIP.run(&node, ODD_ID).result().await.unwrap(), "Oslo");
     assert_eq!(host.json(&words("show tests.Trip ODD")).await["output"], "Oslo");
-    expect(&host, "cancel tests.Trip long", 0, "cancel").await;
+    expect(&host, "cancel tests.Trip --attribute steps=120", 0, "\"long\"").await;
     assert!(matches!(TRIP.run(&node, "long").result().await, Err(WorkflowError::Cancelled)));
     expect(&host, "cancel tests.Trip short --force", 0, "terminated").await;
     expect(&host, "retry tests.Trip short", 4, "has already ended").await;
     assert_eq!(ids("list --status terminated").await, ["short"]);
+    let untaken = host.json(&words("list --untaken-signals")).await;
+    assert_eq!(names(&untaken, "id"), ["long"]);
+    assert_eq!(untaken[0]["untaken_signals"], json!({ "tip": 1 }));
+    assert_eq!(untaken[0]["attributes"], json!({ "steps": "120" }));
+
+    expect(&host, "signal tests.Trip short city \"\" --start 2", 0, "sent").await;
+    assert!(matches!(TRIP.run(&node, "short").result().await, Err(WorkflowError::Failed(_))));
+    expect(&host, "resume tests.Trip short --from plan", 4, "2 operations are named").await;
+    expect(&host, "resume tests.Trip --status failed --from plan", 1, "1 run cannot resume").await;
+    expect(&host, "resume tests.Trip --attribute steps=2 --from city", 0, "resumed \"short\"").await;
 }
 
 #[tokio::test]
@@ -131,6 +150,11 @@ async fn mistakes_and_refusals_have_their_exit_codes() {
         ("export tests.Trip b", 4, "has no run \"b\""),
         ("cancel tests.Trip b", 4, "has no run \"b\""),
         ("cancel tests.Trip ", 2, "RUN_ID"),
+        ("cancel tests.Trip --force", 2, "RUN_ID"),
+        ("cancel tests.Trip a --dry-run", 2, "--dry-run"),
+        ("cancel tests.Trip a --version 1", 2, "cannot be used with"),
+        ("cancel tests.Trip --attribute steps=1 --attribute steps=0", 2, "two values"),
+        ("resume tests.Trip a", 4, "not failed"),
         ("signal tests.Trip a city Oslo", 2, "not JSON"),
         ("signal tests.Trip a city 7", 4, "expected a string"),
         ("list --status asleep", 2, "waiting"),
@@ -147,6 +171,11 @@ async fn mistakes_and_refusals_have_their_exit_codes() {
     expect(&host, "cancel tests.Trip a", 6, "may not call tests.Trip/cancel").await;
     let action = host.run(&["inspect", "workflow.tests.Trip", "run", "a", "--run", "cancel", "--yes"]).await;
     assert!(action.code == 4 && action.stderr.contains("may not call tests.Trip/cancel"), "{action:?}");
+
+    let rules = Rules::new().allow(["node/*"], ["*"]).unwrap();
+    node.authorize_by(rules.allow(["client/cli"], ["workflow.tests.Trip/list"]).unwrap());
+    expect(&host, "list tests.Trip --status waiting", 0, "signal `city`").await;
+    expect(&host, "list tests.Trip --version 1", 6, "may not call workflow.tests.Trip/search").await;
 }
 
 #[tokio::test]
@@ -186,7 +215,7 @@ async fn a_blocked_run_is_reported_until_its_code_is_back() {
     reaches(&changed, "new", RunStatus::Retrying).await;
     expect(&host, "retry tests.Trip --status blocked,retrying", 1, "\"old\" is still blocked").await;
     reaches(&changed, "new", RunStatus::Waiting).await;
-    expect(&host, "skip tests.Trip old", 4, "only a compensation").await;
+    expect(&host, "skip tests.Trip old", 4, "nothing to skip").await;
     expect(&host, "cancel tests.Trip new", 0, "").await;
     for (name, label, value) in [
         ("runs_started_total", "tests.Trip", " 1"),

@@ -19,15 +19,11 @@ pub(super) struct ActionArgs {
     #[arg(long, value_name = "TEXT", requires = "run")]
     pub(super) row: Option<String>,
     /// Set an input of the action.
-    #[arg(long, value_name = "NAME=VALUE", value_parser = pair, requires = "run")]
+    #[arg(long, value_name = "NAME=VALUE", value_parser = crate::parse::pairs::parse_pair, requires = "run")]
     set: Vec<(String, String)>,
     /// Confirm an action that cannot be undone.
     #[arg(long, requires = "run")]
     yes: bool,
-}
-
-pub(super) fn pair(text: &str) -> Result<(String, String), &'static str> {
-    text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or("it needs a `=`")
 }
 
 impl ActionArgs {

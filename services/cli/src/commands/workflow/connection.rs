@@ -1,6 +1,6 @@
 //! Calls a workflow's two services: its runs, and the companion that reads their store.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use qmesh::{CallError, ControlClient, ServiceError, Status};
 use qmesh_terminal::exit::{Exit, Problem};
@@ -48,6 +48,10 @@ pub(super) struct Info {
     pub(super) detail: String,
     pub(super) version: u32,
     pub(super) started_ms: u64,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) attributes: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) untaken_signals: BTreeMap<String, u32>,
     #[serde(flatten)]
     pub(super) rest: Map<String, Value>,
 }
@@ -56,6 +60,12 @@ pub(super) struct Info {
 struct Listed {
     id: String,
     run: Info,
+}
+
+#[derive(Deserialize)]
+struct Found {
+    runs: Vec<Listed>,
+    next: Option<String>,
 }
 
 // === impl Connection ===
@@ -84,18 +94,32 @@ impl Connection {
     }
 
     /// The next runs by id. The last page is empty.
-    pub(super) async fn page(
+    pub(super) async fn list(
         &mut self,
         status: Option<&str>,
         after: Option<&str>,
     ) -> Result<Vec<Run>, Problem> {
         let page: Vec<Listed> = self.call_admin("list", json!({ "status": status, "after": after })).await?;
+        Ok(self.runs(page))
+    }
+
+    /// The next matches by id, and the id after which the search continues, unless it has ended.
+    pub(super) async fn search(
+        &mut self,
+        filter: &Value,
+        after: Option<&str>,
+    ) -> Result<(Vec<Run>, Option<String>), Problem> {
+        let found: Found = self.call_admin("search", json!({ "filter": filter, "after": after })).await?;
+        Ok((self.runs(found.runs), found.next))
+    }
+
+    fn runs(&self, page: Vec<Listed>) -> Vec<Run> {
         let run = |Listed { id, run: mut info }| {
             // A list lacks these, and null would pass for their value.
             info.rest.retain(|name, _| name != "progress" && name != "output");
             Run { workflow: self.workflow.clone(), id, info }
         };
-        Ok(page.into_iter().map(run).collect())
+        page.into_iter().map(run).collect()
     }
 
     pub(super) async fn call_admin<T: DeserializeOwned>(
@@ -126,7 +150,8 @@ impl Connection {
     ) -> Result<T, Problem> {
         let response = self.client.call(service, method, arguments, TIMEOUTS.answer).await;
         let response = response.map_err(|error| Problem::new(Exit::Unknown, error.to_string()))?;
-        serde_json::from_value(response.map_err(problem)?).map_err(|why| {
+        let response = response.map_err(|error| explain_old_node(problem(error), service, method))?;
+        serde_json::from_value(response).map_err(|why| {
             Problem::new(Exit::Failed, format!("the response of {service}/{method} is invalid: {why}"))
         })
     }
@@ -147,6 +172,19 @@ pub(super) async fn served(target: &Target) -> anyhow::Result<Vec<String>> {
         return Err(Problem::new(Exit::NotSent, "no node serves a workflow").hint(hint).into());
     }
     Ok(workflows)
+}
+
+/// All workflows have the same methods, so only a program with an older qmesh lacks one.
+fn explain_old_node(problem: Problem, service: &str, method: &str) -> Problem {
+    if problem.fact("failure")["reason"] != "UnknownMethod" {
+        return problem;
+    }
+    let advice = "build the workflow's program with this version of qmesh";
+    let problem = problem.with_message(format!("an instance of {service} is too old for `{method}`"));
+    match method {
+        "search" => problem.hint(advice).add_hint("until then, select runs only by id or by --status"),
+        _ => problem.hint(advice),
+    }
 }
 
 /// A service's error keeps its status code as the fact `code`.

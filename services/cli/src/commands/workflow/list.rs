@@ -7,8 +7,8 @@ use qmesh_terminal::{
 };
 
 use super::{
-    STATUSES,
     connection::{self, Connection, Run},
+    filter::Filter,
 };
 use crate::connect::Target;
 
@@ -16,9 +16,8 @@ use crate::connect::Target;
 pub(super) struct Args {
     /// The workflow, for example shop.Order (default: all).
     workflow: Option<String>,
-    /// List only the runs with one of these statuses, separated by commas.
-    #[arg(long, value_delimiter = ',', value_parser = STATUSES)]
-    status: Vec<String>,
+    #[command(flatten)]
+    filter: Filter,
     /// Start after this id.
     #[arg(long, value_name = "RUN_ID", requires = "workflow")]
     after: Option<String>,
@@ -30,7 +29,7 @@ pub(super) struct Args {
 }
 
 pub(super) async fn run(
-    Args { workflow, status, after, limit, target }: Args,
+    Args { workflow, filter, after, limit, target }: Args,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
     let workflows = match workflow {
@@ -39,20 +38,8 @@ pub(super) async fn run(
     };
     let mut all = Vec::new();
     for workflow in &workflows {
-        let (mut node, mut runs) = (Connection::to(workflow, &target).await?, Vec::<Run>::new());
-        for status in status.iter().map(|it| Some(&**it)).chain(status.is_empty().then_some(None)) {
-            let first = runs.len();
-            while runs.len() - first <= limit {
-                let page =
-                    node.page(status, runs[first..].last().map(|run| &*run.id).or(after.as_deref())).await?;
-                if page.is_empty() {
-                    break;
-                }
-                runs.extend(page);
-            }
-        }
-        runs.sort_by(|one, other| one.id.cmp(&other.id));
-        runs.dedup_by(|one, other| one.id == other.id);
+        let mut node = Connection::to(workflow, &target).await?;
+        let runs = filter.find(&mut node, after.as_deref(), limit).await?;
         node.client.close().await;
         if runs.len() > limit {
             output::notice(&format!("{workflow} has more runs; use --after or --limit"), output);
@@ -62,30 +49,47 @@ pub(super) async fn run(
     Ok(match output {
         OutputFormat::Json => output::json(&all),
         OutputFormat::Table if all.is_empty() => {
-            let runs = format!("{} runs", status.join(" or "));
+            let kind = if filter.needs_search() { "matching".to_owned() } else { filter.status.join(" or ") };
+            let runs = format!("{kind} runs");
             output::line(format!("found no {} of {}", runs.trim_start(), workflows.join(", ")))
         }
         OutputFormat::Table => table(&all).print(),
     }?)
 }
 
-fn table(runs: &[Run]) -> Table {
-    let mut table = Table::new(["WORKFLOW", "ID", "STATUS", "STARTED", "VERSION", "DETAIL"])
-        .droppable(&["VERSION", "STARTED"]);
+/// It has columns for attributes and untaken signals only if a run has some.
+pub(super) fn table(runs: &[Run]) -> Table {
+    let has_attributes = runs.iter().any(|run| !run.info.attributes.is_empty());
+    let has_untaken = runs.iter().any(|run| !run.info.untaken_signals.is_empty());
+    let mut headings = vec!["WORKFLOW", "ID", "STATUS", "STARTED", "VERSION"];
+    headings.extend(has_attributes.then_some("ATTRIBUTES"));
+    headings.extend(has_untaken.then_some("UNTAKEN"));
+    headings.push("DETAIL");
+    let mut table = Table::new(headings).droppable(&["VERSION", "STARTED", "ATTRIBUTES"]);
     for Run { workflow, id, info } in runs {
         let shade = match &*info.status {
             "blocked" => Shade::Bad,
             "retrying" | "failed" | "terminated" => Shade::Warning,
             _ => Shade::Plain,
         };
-        table.row([
+        let mut cells = vec![
             TableCell::new(escaped(workflow), Shade::Plain),
             TableCell::new(escaped(id), Shade::Name),
             TableCell::new(escaped(&info.status), shade),
             TableCell::new(local_time::date_and_time(info.started_ms), Shade::Plain),
             TableCell::new(info.version.to_string(), Shade::Plain),
-            TableCell::new(escaped(&info.detail), Shade::Plain),
-        ]);
+        ];
+        if has_attributes {
+            let pairs = Vec::from_iter(info.attributes.iter().map(|(name, value)| format!("{name}={value}")));
+            cells.push(TableCell::new(escaped(&pairs.join(", ")), Shade::Plain));
+        }
+        if has_untaken {
+            let counts =
+                Vec::from_iter(info.untaken_signals.iter().map(|(name, count)| format!("{name} ({count})")));
+            cells.push(TableCell::new(escaped(&counts.join(", ")), Shade::Warning));
+        }
+        cells.push(TableCell::new(escaped(&info.detail), Shade::Plain));
+        table.row(cells);
     }
     table
 }

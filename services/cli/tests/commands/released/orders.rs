@@ -1,4 +1,4 @@
-//! The example `orders` as cc31c7e8 had it. Its operations must keep matching the journals of the samples.
+//! The example `orders` of cc31c7e8, with `each` in place of `all`. Its operations must keep matching the journals of the samples.
 
 use std::{sync::Arc, time::Duration};
 
@@ -56,7 +56,7 @@ pub(super) async fn subscription(flow: &mut Flow, order: Order) -> Result<(), St
 }
 
 pub(super) async fn order(flow: &mut Flow, Order { articles, cents, city }: Order) -> Result<String, Stop> {
-    flow.all("articles", articles, reserve).await?;
+    flow.each("articles", articles, reserve).await?;
     if cents > 10_000 && !flow.signal::<bool>("approved").within(3 * DAY).await? {
         return Err("the order was rejected".into());
     }
