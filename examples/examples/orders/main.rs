@@ -1,9 +1,10 @@
-//! Workflows: an order with an approval, a payment and compensation, and a subscription that repeats it.
+//! Workflows: an order with an approval, a payment and compensation, a subscription that repeats it, and a campaign.
 //!
-//! With flags, such as `--name orders`, it serves them until it is stopped.
+//! With flags, such as `--name orders`, it serves orders and subscriptions until it is stopped.
 
 #![expect(clippy::print_stdout, reason = "examples print their results")]
 
+mod campaign;
 mod order;
 mod partners;
 mod subscription;
@@ -31,6 +32,7 @@ fn main() -> Result<ExitCode> {
         return Ok(qmesh::run(|node| serve(node, Configured)));
     }
     simulate(Box::pin(place_orders())).0?;
+    simulate(Box::pin(campaign::mail_for_a_week())).0?;
     simulate(Box::pin(replay_old_runs())).0?;
     Ok(ExitCode::SUCCESS)
 }
@@ -70,11 +72,21 @@ async fn place_orders() -> Result<()> {
     let runs = node.client_named::<RunsClient>(ORDER.name());
     assert_eq!(runs.find("status", RunStatus::Failed).page(100).await?, ["o-2", "o-4"]);
 
+    forgotten.resume(Some("articles")).await?;
+    forgotten.signal("approved", &true).await?;
+    assert_eq!(forgotten.result().await?, "Oslo-2");
+    println!("the forgotten order is resumed, and shipped");
+
     let tea = Order { articles: vec!["tea".into()], cents: 900, city: "Rome".into() };
     let monthly = SUBSCRIPTION.start(&node, "ada", &tea).await?;
     mesh.fast_forward(&store, 80 * DAY).await;
     assert_eq!(monthly.progress::<String>().await?, "Rome-3");
     println!("the subscription has sent three parcels in 80 days");
+
+    let eager = SUBSCRIPTION.signal_with_start(&node, "bob", &tea, "now", &()).await?;
+    mesh.fast_forward(&store, DAY).await;
+    assert_eq!(eager.progress::<String>().await?, "Rome-5");
+    println!("a signal has started another, and has got its second parcel early");
     Ok(())
 }
 

@@ -19,15 +19,15 @@ pub(crate) struct Order {
 
 /// Returns the tracking number.
 pub(crate) async fn order(flow: &mut Flow, Order { articles, cents, city }: Order) -> Result<String, Stop> {
-    flow.all("articles", articles, reserve).await?;
+    flow.set_attribute("city", &city);
+    flow.each("articles", articles, reserve).await?;
 
     if cents > 10_000 && !flow.signal::<bool>("approved").within(3 * DAY).await? {
         return Err("the order was rejected".into());
     }
 
     let id = flow.id();
-    flow.undo_step("refund", move |_| refund(id.clone()));
-    let id = flow.id();
+    flow.undo_step_with("refund", id.clone(), |id, _| refund(id));
     flow.step("charge", |attempt| charge(attempt, &id, cents)).attempts(5).await?;
 
     let shipping = flow.client::<ShippingClient>().by_key(&city);

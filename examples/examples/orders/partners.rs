@@ -1,4 +1,4 @@
-//! What an order needs: two durable services and a payment provider. None of them knows the workflow.
+//! Two durable services, a payment provider and a mail provider. None of them knows a workflow.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use qmesh::{Code, Status, prelude::*};
 use qmesh_workflows::{Attempt, Stop};
 use tokio::time::sleep;
 
-/// How long the payment provider takes.
+/// How long a provider takes.
 const LATENCY: Duration = Duration::from_millis(300);
 
 /// The key is the article.
@@ -23,6 +23,16 @@ pub(crate) trait Stock {
 pub(crate) trait Shipping {
     /// Returns the tracking number.
     async fn ship(&mut self, cx: &Context) -> Result<String, Status>;
+}
+
+/// Stands in for the client of a mail provider's HTTP API.
+pub(crate) struct Mailer;
+
+impl Mailer {
+    pub(crate) async fn post(&self, _path: &str, _idempotency_key: &str) -> Result<(), Stop> {
+        sleep(LATENCY).await;
+        Ok(())
+    }
 }
 
 impl Stock for u32 {
