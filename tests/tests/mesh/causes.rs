@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::join_all};
 use qmesh::{
-    Code, Config, Context, Decision, Node, Rules, ServiceClient as _, SpanInfo, Status, TraceFilter,
+    Code, Config, Context, Decision, Node, NodeRef, Rules, ServiceClient as _, SpanInfo, Status, TraceFilter,
     diagnostics::{TraceInfo, TraceRow, Waterfall},
     prelude::{Describe, Deserialize, Serialize},
     testing::MemoryStore,
@@ -299,7 +299,7 @@ async fn the_causes_of_an_ended_service_are_shown_until_a_rule_applies() {
         (restricted("tests.Vault"), "tests.Vault", "gold"),
         (open("tests.Vault"), "tests.Vault", "silver"),
     ] {
-        let served = nodes[0].serve(server).await.unwrap();
+        let served = NodeRef::from(&nodes[0]).serve(server).await.unwrap();
         fail(service, text).await;
         assert!(!member_reads(&mesh, "gold").await);
         served.stop().await;
@@ -307,11 +307,11 @@ async fn the_causes_of_an_ended_service_are_shown_until_a_rule_applies() {
     assert!(member_reads(&mesh, "pears").await && member_reads(&mesh, "plums").await);
     assert!(!member_reads(&mesh, "gold").await);
 
-    let _moved = nodes[1].serve(restricted("tests.Shop")).await.unwrap();
+    let _moved = NodeRef::from(&nodes[1]).serve(restricted("tests.Shop")).await.unwrap();
     sleep(secs(5)).await;
     fail("tests.Shop", "truffles").await;
     assert!(!member_reads(&mesh, "truffles").await, "the key of a call to another node");
-    nodes[0].serve(restricted("tests.Stall")).await.unwrap().stop().await;
+    NodeRef::from(&nodes[0]).serve(restricted("tests.Stall")).await.unwrap().stop().await;
     assert!(member_reads(&mesh, "pears").await && !member_reads(&mesh, "plums").await);
     nodes[0].authorize_by(Rules::new().allow(["*"], ["*"]).unwrap());
     assert!(!member_reads(&mesh, "pears").await);

@@ -263,7 +263,7 @@ async fn the_records_of_an_ended_service_follow_the_rules_that_it_had() {
         let node = mesh.node("node-0").start().await.unwrap();
         let kitchen = KitchenServer::new(|| Cook);
         let kitchen = if has_rules { kitchen.authorize(|_, _, _| Decision::Allow) } else { kitchen };
-        let served = node.serve(kitchen).await.unwrap();
+        let served = qmesh::NodeRef::from(&node).serve(kitchen).await.unwrap();
         node.client::<KitchenClient>().burn().await.unwrap_err();
         info!("outside a handler");
         served.stop().await;
