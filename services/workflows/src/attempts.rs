@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    crashes::Isolation,
+    process::Isolation,
     execution::Execution,
     heartbeats::{CHECKPOINT_BYTES_MAX, Heartbeats},
     ids,

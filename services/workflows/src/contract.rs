@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use qmesh::{Status, prelude::*};
 use serde_json::Value;
 
-use crate::limit::Exchange;
+use crate::tickets::Exchange;
 
 /// Maximum names among a run's untaken signals. Further ones count under `*`.
 const UNTAKEN_NAMES_MAX: usize = 32;

@@ -6,18 +6,9 @@
 
 use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
-use qmesh::NodeRef;
-use tokio::{
-    sync::{Mutex, OwnedMutexGuard},
-    time::sleep,
-};
+use tokio::time::sleep;
 
-use crate::{
-    ids::mix,
-    journal::Entry,
-    operation::{Operation, Scope},
-    value,
-};
+use crate::{journal::Entry, operation::{Operation, Scope}, process::Isolation, value};
 
 /// A step is a suspect after this many crashes without a finished attempt between them.
 const CRASHES_OF_SUSPECT: u32 = 2;
@@ -27,25 +18,6 @@ const ISOLATED_CRASHES_MAX: u32 = 2;
 const ISOLATIONS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
 /// A suspect waits this long after a crash, so that other work and operators get through.
 const SUSPECT_DELAY: Duration = Duration::from_secs(2);
-
-/// What all workflows of a node share.
-pub(crate) struct Process {
-    /// Differs after each restart.
-    pub(crate) id: u64,
-    isolation: Arc<Mutex<()>>,
-}
-
-/// The turn of a suspect.
-pub(crate) type Isolation = OwnedMutexGuard<()>;
-
-impl Process {
-    pub(crate) fn of(node: &NodeRef) -> Arc<Self> {
-        node.extension(|| Self {
-            id: mix(node.random(), value::unix_ms(node.now())),
-            isolation: Arc::default(),
-        })
-    }
-}
 
 impl Operation<'_> {
     /// Counts the interruption of a step's last attempt. Returns `false` if the step ends as cancelled instead.

@@ -40,6 +40,7 @@ use crate::{
     metrics::Counters,
     schedule::ScheduleState,
     settings::Settings,
+    tickets::Exchanges,
     value,
     watchers::Watchers,
 };
@@ -210,7 +211,7 @@ impl RunState {
         head.info.attributes.clone_from(&staged.summary.attributes);
         staged.untaken_signals.drain(..).for_each(|name| head.info.add_untaken(&name));
         write_messages(cx, head, take(&mut staged.messages));
-        self.has_sent_tickets |= limits::send_exchanges(cx, take(&mut staged.exchanges));
+        self.has_sent_tickets |= send_exchanges(cx, take(&mut staged.exchanges));
         cancel_children(cx, &execution, &inner.history.journal, take(&mut staged.cancelled_children));
         inner.written_revision = staged.summary.revision;
         execution.written.notify_one();
@@ -301,6 +302,16 @@ fn write_messages(cx: &Context, head: &mut Head, changes: Vec<(String, Option<By
             cx.delete_row(&id);
         }
     }
+}
+
+/// Sends a run's tickets to their limiters with this commit. Returns whether there were any.
+fn send_exchanges(cx: &Context, exchanges: Exchanges) -> bool {
+    let has_any = !exchanges.is_empty();
+    for (limiter, exchange) in exchanges {
+        let limiter = cx.client_named::<RunsClient>(cx.service()).by_key(&limiter);
+        limiter.exchange_tickets(cx.key(), exchange).after_commit(cx);
+    }
+    has_any
 }
 
 fn cancel_children(cx: &Context, execution: &Execution, journal: &Journal, numbers: Vec<usize>) {

@@ -3,6 +3,8 @@
 //! The function changes the history in memory. Between two polls, the driver *stages* those changes, and a turn of
 //! the entity then stores them. So in a stored journal, each unfinished branch ends in an open operation.
 
+mod releases;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Display,
@@ -20,11 +22,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     contract::RunStatus,
-    crashes::Process,
+    process::Process,
     head::{Head, History},
     ids,
-    journal::{Abandoned, BranchId, Entry, Journal, Kind, Outcome},
-    limit::{self, Exchanges},
+    journal::{BranchId, Entry, Journal, Kind},
+    tickets::{self, Exchanges},
     metrics::Counters,
     order::Order,
     settings::Settings,
@@ -316,31 +318,6 @@ impl Inner {
         numbers.iter().filter_map(|number| self.open.get(number)).for_each(CancellationToken::cancel);
     }
 
-    /// Puts back the signals that abandoned branches have taken, if their code asks for that. Otherwise reports the
-    /// signals of a race's loser as untaken, unless it went on to wait for the next one, as a loop does.
-    pub(crate) fn release_signals(&mut self, abandoned: Abandoned) {
-        let History { journal, inbox, .. } = &mut self.history;
-        let mut awaited_later = BTreeSet::new();
-        for number in (abandoned.fork..journal.len()).rev() {
-            let entry = &journal[number];
-            if entry.kind != Kind::Signal || !journal.is_in(abandoned, number) {
-                continue;
-            }
-            let is_last = awaited_later.insert((entry.branch, entry.name.clone()));
-            if entry.is_released || !matches!(entry.outcome, Some(Outcome::Value(_))) {
-                continue;
-            }
-            if entry.puts_back {
-                inbox.put_back(entry);
-            } else if is_last && abandoned.winner.is_some() {
-                self.untaken_signals.push(entry.name.clone());
-            } else {
-                continue;
-            }
-            journal.update(number, |entry| entry.is_released = true);
-        }
-    }
-
     /// Stages the changes of the last polls, and returns whether a turn is needed.
     pub(crate) fn stage(&mut self, events: u64, is_woken: bool, end: Option<End>) -> bool {
         if self.blocked.is_some() {
@@ -366,7 +343,7 @@ impl Inner {
         staged.messages.append(&mut inbox.changes);
         staged.cancelled_children.append(&mut self.cancelled_children);
         staged.untaken_signals.append(&mut self.untaken_signals);
-        limit::merge(&mut staged.exchanges, std::mem::take(&mut self.exchanges));
+        tickets::merge(&mut staged.exchanges, std::mem::take(&mut self.exchanges));
         staged.progress = self.progress.take().or_else(|| staged.progress.take());
         (staged.summary, staged.end, staged.running_attempts) = (summary, end, self.running_attempts);
         is_changed

@@ -3,8 +3,6 @@
 //! They ignore the order within lists and maps, which differs between two equal `HashSet`s, and fields and
 //! parameters that are null, so that optional ones can be added.
 
-mod typed;
-
 use std::{any::type_name, fmt};
 
 use prost::encoding::{DecodeContext, decode_key, skip_field};
@@ -12,8 +10,6 @@ use qmesh::{Codec, durable::StoredCall};
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
-
-pub(crate) use self::typed::of_value;
 
 /// The hash of an encoded value of any type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,9 +76,14 @@ fn in_order(parameters: impl IntoIterator<Item = Hash>) -> u64 {
     (0..).zip(parameters).map(|(at, it)| field(at, it.0)).fold(0, u64::wrapping_add)
 }
 
+/// Appends a value to a hash in which the order counts.
+pub(crate) fn mix(seed: u64, value: u64) -> u64 {
+    xxh3_64_with_seed(&value.to_le_bytes(), seed)
+}
+
 /// The summand of a field in the hash of its struct.
 pub(crate) fn field(name: u64, value: u64) -> u64 {
-    if value == Hash::NULL.0 { 0 } else { xxh3_64_with_seed(&value.to_le_bytes(), name) }
+    if value == Hash::NULL.0 { 0 } else { mix(name, value) }
 }
 
 impl Hash {

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::{
     contract::Parent,
-    fingerprint,
+    fingerprint::{self, mix},
     head::Head,
     journal::{Entry, Journal, Kind, Outcome},
 };
@@ -51,10 +51,6 @@ impl Lineage {
             _ => outcome.error().is_some().into(),
         });
     }
-}
-
-pub(crate) fn mix(seed: u64, value: u64) -> u64 {
-    xxh3_64_with_seed(&value.to_le_bytes(), seed)
 }
 
 /// The key of an entry that is about to join the journal. Runs of format 1 have none.

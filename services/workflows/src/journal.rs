@@ -12,14 +12,11 @@ use std::{
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(crate) use self::entry::{ChildRun, Entry, Kind, Outcome};
+pub(crate) use self::entry::{BranchId, ChildRun, Entry, Kind, Outcome};
 use crate::value;
 
 /// The prefix of the ids of its rows.
 pub(crate) const ROWS: &str = "entry/";
-
-/// The number of the entry that has started a branch, and the branch's index. `None` is the function itself.
-pub(crate) type BranchId = Option<(usize, usize)>;
 
 /// The branches of a fork that are compensated when it ends: all but the winner of a race.
 #[derive(Clone, Copy)]

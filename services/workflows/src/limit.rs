@@ -3,13 +3,12 @@
 //! An operation sends a *ticket* to the limit's [entity](crate::limiter), waits for the grant, and returns the ticket
 //! after its attempt. Each of these messages commits with its sender, so a crash neither loses nor doubles a permit.
 
-use std::{collections::BTreeMap, fmt::Display, time::Duration};
+use std::{fmt::Display, time::Duration};
 
-use qmesh::prelude::*;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    execution::Inner,
+    tickets::{Bounds, Ticket},
     inbox::Source,
     operation::{Operation, Resumed, Scope},
     value::NAME_BYTES_MAX,
@@ -34,34 +33,6 @@ pub struct Limit {
     name: String,
     tenant: Option<String>,
     bounds: Bounds,
-}
-
-/// What a limit allows.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, Describe)]
-pub(crate) struct Bounds {
-    pub(crate) concurrency: Option<u32>,
-    /// The time between two starts, in microseconds.
-    pub(crate) interval_us: Option<u64>,
-}
-
-/// What a run tells a limiter with one commit.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, Describe)]
-pub struct Exchange {
-    /// As of the latest request.
-    pub(crate) bounds: Option<Bounds>,
-    pub(crate) requested: Vec<String>,
-    pub(crate) returned: Vec<String>,
-}
-
-/// By the key of the limiter.
-pub(crate) type Exchanges = BTreeMap<String, Exchange>;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ticket {
-    pub(crate) limiter: String,
-    /// Starts with the number of its entry.
-    pub(crate) id: String,
-    pub(crate) is_granted: bool,
 }
 
 // === impl Limit ===
@@ -93,7 +64,7 @@ impl Limit {
     /// If `count` is 0.
     pub fn rate(mut self, count: u32, period: Duration) -> Self {
         assert!(count > 0, "the rate of a limit is at least 1");
-        self.bounds.interval_us = Some((period / count).as_micros().try_into().unwrap_or(u64::MAX));
+        self.bounds.interval_us = Some((period / count).as_micros().max(1).try_into().unwrap_or(u64::MAX));
         self
     }
 
@@ -123,7 +94,7 @@ impl Limit {
     }
 }
 
-// === impl Operation, Inner ===
+// === impl Operation ===
 
 impl Operation<'_> {
     /// Waits for the grant of each limit. Returns `false` after a cancellation.
@@ -156,42 +127,5 @@ impl Operation<'_> {
         exchange.bounds = Some(limit.bounds);
         exchange.requested.push(ticket.id.clone());
         ticket
-    }
-}
-
-impl Inner {
-    /// Returns the tickets of an operation to their limiters, whether they are granted or not.
-    pub(crate) fn return_tickets(&mut self, number: usize) {
-        let history = &mut self.history;
-        if history.journal[number].tickets.is_empty() {
-            return;
-        }
-        for ticket in history.journal.update(number, |entry| std::mem::take(&mut entry.tickets)) {
-            history.inbox.discard(&Source::Grant(ticket.id.clone()));
-            self.exchanges.entry(ticket.limiter).or_default().returned.push(ticket.id);
-        }
-    }
-
-    /// A run that cannot continue must not hold up others.
-    pub(crate) fn return_all_tickets(&mut self) {
-        (0..self.history.journal.len()).for_each(|number| self.return_tickets(number));
-    }
-
-    /// Whether an operation has this ticket, and if so, whether it still waits for the grant.
-    pub(crate) fn awaits_grant(&self, ticket: &str) -> Option<bool> {
-        let journal = &self.history.journal;
-        let number = ticket.split('-').next()?.parse().ok().filter(|number| *number < journal.len())?;
-        let held = journal[number].tickets.iter().find(|it| it.id == ticket)?;
-        Some(!held.is_granted && !self.history.inbox.has(&Source::Grant(ticket.to_owned())))
-    }
-}
-
-/// Appends later exchanges to earlier ones.
-pub(crate) fn merge(earlier: &mut Exchanges, later: Exchanges) {
-    for (limiter, Exchange { bounds, requested, returned }) in later {
-        let exchange = earlier.entry(limiter).or_default();
-        exchange.bounds = bounds.or(exchange.bounds);
-        exchange.requested.extend(requested);
-        exchange.returned.extend(returned);
     }
 }

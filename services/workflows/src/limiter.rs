@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    limit::{Bounds, Exchange},
+    tickets::{Bounds, Exchange},
     value,
 };
 

@@ -10,8 +10,7 @@ use serde_json::{Error, Value};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    fingerprint::{Hash, field, is_named},
-    ids::mix,
+    fingerprint::{Hash, field, is_named, mix},
     loss::Loss,
     value,
 };

@@ -34,12 +34,13 @@ pub(crate) fn cut(journal: &Journal, from: Option<&str>) -> Result<Resumption, S
         branches.entry(journal[number].branch).or_default().push(number);
     }
     let mut cut = Cut { journal, branches, removed: BTreeSet::new(), reopened: BTreeSet::new() };
+    let from = from.map(|from| find(journal, from)).transpose()?;
     match from {
-        Some(from) => cut.remove_with_later(find(journal, from)?),
+        Some(from) => cut.remove_with_later(from),
         None => cut.remove_failure(None),
     }
     cut.check()?;
-    cut.apply()
+    cut.apply(from)
 }
 
 fn find(journal: &Journal, from: &str) -> Result<usize, String> {
@@ -141,7 +142,7 @@ impl Cut<'_> {
         Ok(())
     }
 
-    fn apply(self) -> Result<Resumption, String> {
+    fn apply(self, from: Option<usize>) -> Result<Resumption, String> {
         let (mut journal, mut numbers) = (Journal::default(), BTreeMap::new());
         let (mut signals, mut rejected_keys, mut is_compensated) = (Vec::new(), Vec::new(), false);
         for number in 0..self.journal.len() {
@@ -149,6 +150,8 @@ impl Cut<'_> {
             if self.is_removed(number) {
                 match (entry.kind, &entry.outcome) {
                     (Kind::Undo, _) => is_compensated = true,
+                    // To resume from a signal is to wait for another one.
+                    (Kind::Signal, _) if from == Some(number) => {}
                     (Kind::Signal, Some(Outcome::Value(_))) if !(entry.puts_back && entry.is_released) => {
                         signals.push(entry)
                     }

@@ -8,7 +8,7 @@ use crate::{
     contract::{Parent, RunInfo, RunStatus, Runs},
     head::Head,
     ids::UNIQUE_KEY_PREFIX,
-    limit::Exchange,
+    tickets::Exchange,
     stop::shortened,
 };
 

@@ -7,7 +7,8 @@ use qmesh::{Code, Context, Failure, Outcome, Reason, ServiceClient as _, Status}
 use super::{REMINDER, RunState};
 use crate::{
     contract::RunsClient,
-    limit::{self, Exchange, Exchanges},
+    limit,
+    tickets::Exchange,
     limiter::Grants,
     value,
 };
@@ -78,14 +79,4 @@ fn send_grants(cx: &Context, grants: Grants) {
             .grant_tickets(cx.key(), tickets)
             .after_commit(cx);
     }
-}
-
-/// Sends a run's tickets to their limiters with this commit. Returns whether there were any.
-pub(super) fn send_exchanges(cx: &Context, exchanges: Exchanges) -> bool {
-    let has_any = !exchanges.is_empty();
-    for (limiter, exchange) in exchanges {
-        let limiter = cx.client_named::<RunsClient>(cx.service()).by_key(&limiter);
-        limiter.exchange_tickets(cx.key(), exchange).after_commit(cx);
-    }
-    has_any
 }

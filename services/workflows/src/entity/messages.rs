@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use qmesh::{Code, Context, Status};
 use serde_json::Value;
 
-use super::{RunState, handlers::invalid, limits::send_exchanges};
+use super::{RunState, handlers::invalid, send_exchanges};
 use crate::{
     contract::RunInfo,
     execution::{Execution, Inner},
     head::History,
     ids,
     inbox::{Message, Source},
-    limit::Exchange,
+    tickets::Exchange,
     value::{self, NAME_BYTES_MAX, VALUE_BYTES_MAX},
 };
 

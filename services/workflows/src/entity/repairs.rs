@@ -4,12 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use qmesh::{Code, Context, Status};
 
-use super::{RunState, cancel_children, handlers::ended, limits::send_exchanges, write_messages};
+use super::{RunState, cancel_children, handlers::ended, send_exchanges, write_messages};
 use crate::{
     contract::{RunInfo, RunStatus},
     execution::Execution,
     head::{Head, History},
-    journal, limit,
+    instances, journal, tickets,
     resumption::{self, Resumption},
     schedule, value,
 };
@@ -52,7 +52,7 @@ impl RunState {
             cancel_children(cx, execution, &inner.history.journal, inner.history.journal.open());
             inner.return_all_tickets();
             let mut exchanges = std::mem::take(&mut inner.staged.exchanges);
-            limit::merge(&mut exchanges, std::mem::take(&mut inner.exchanges));
+            tickets::merge(&mut exchanges, std::mem::take(&mut inner.exchanges));
             self.has_sent_tickets |= send_exchanges(cx, exchanges);
         }
         self.set_status(cx, RunStatus::Terminated, why.to_owned(), None);
@@ -121,6 +121,9 @@ impl RunState {
                 "its parent has its failure; resume {:?} of {}",
                 parent.id, parent.workflow
             )));
+        }
+        if instances::any_needs_format_1(cx) {
+            return Err(refusal("an instance of the workflow could not read it; upgrade qmesh on all".to_owned()));
         }
         let rows = cx.rows().await.map_err(|failure| Status::new(Code::Unavailable, failure.detail()))?;
         let mut history = History::read(&head, &rows).map_err(|why| Status::new(Code::DataLoss, why))?;

@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::{Flow, group::Erased};
 use crate::{
-    fingerprint,
-    ids::mix,
+    fingerprint::mix,
+    typed_hash,
     journal::{Entry, Kind},
     stop::Stop,
 };
@@ -58,7 +58,7 @@ impl Flow {
     ) -> Each<'a, T> {
         let items = Vec::from_iter(items);
         let start = move |width| -> Values<'a, T> {
-            match items.iter().map(fingerprint::of_value).collect::<Result<Vec<_>, _>>() {
+            match items.iter().map(typed_hash::of_value).collect::<Result<Vec<_>, _>>() {
                 Ok(hashes) => {
                     let content = hashes.iter().copied().fold(0, mix) | 1;
                     let entry = Entry { content, width, ..Entry::new(Kind::All, name) };

@@ -13,7 +13,7 @@ use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::Fu
 use super::{Flow, state::BranchState};
 use crate::{
     execution::mismatch,
-    ids::mix,
+    fingerprint::mix,
     journal::{Abandoned, Entry, Kind, Outcome},
     operation::{Operation, Scope},
     stop::Stop,

@@ -10,7 +10,7 @@ use super::Flow;
 use crate::{
     attempts::{Attempt, Body, Policy},
     execution::UndoStep,
-    fingerprint,
+    typed_hash,
     journal::{Entry, Kind, Outcome},
     limit::Limit,
     loss,
@@ -110,7 +110,7 @@ impl<T> Step<'_, T> {
     /// Declare them if they come from state that branches share, or from a call or a child. Otherwise the id may name
     /// another effect after a restore.
     pub fn arguments(self, arguments: &(impl Serialize + ?Sized)) -> Self {
-        Self { arguments: fingerprint::of_value(arguments), ..self }
+        Self { arguments: typed_hash::of_value(arguments), ..self }
     }
 
     /// Returns the error once this many attempts have failed (default: no limit). An interrupted one does not count.

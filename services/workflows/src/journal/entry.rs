@@ -9,8 +9,10 @@ use qmesh::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::BranchId;
-use crate::{limit::Ticket, stop::Stop};
+use crate::{stop::Stop, tickets::Ticket};
+
+/// The number of the entry that has started a branch, and the branch's index. `None` is the function itself.
+pub(crate) type BranchId = Option<(usize, usize)>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

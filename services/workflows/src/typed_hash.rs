@@ -10,8 +10,7 @@ use serde::{
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Hash, field, is_named};
-use crate::ids::mix;
+use crate::fingerprint::{Hash, field, is_named, mix};
 
 struct Hasher;
 
