@@ -17,7 +17,6 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    process::Isolation,
     execution::Execution,
     heartbeats::{CHECKPOINT_BYTES_MAX, Heartbeats},
     ids,
@@ -25,6 +24,7 @@ use crate::{
     limit::Limit,
     operation::{Operation, Scope},
     permits::{Claimant, Permit},
+    process::Isolation,
     stop::{Cause, Stop, shortened},
     value::{self, VALUE_BYTES_MAX},
 };

@@ -8,7 +8,12 @@ use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
-use crate::{journal::Entry, operation::{Operation, Scope}, process::Isolation, value};
+use crate::{
+    journal::Entry,
+    operation::{Operation, Scope},
+    process::Isolation,
+    value,
+};
 
 /// A step is a suspect after this many crashes without a finished attempt between them.
 const CRASHES_OF_SUSPECT: u32 = 2;

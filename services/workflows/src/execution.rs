@@ -22,15 +22,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     contract::RunStatus,
-    process::Process,
     head::{Head, History},
     ids,
     journal::{BranchId, Entry, Journal, Kind},
-    tickets::{self, Exchanges},
     metrics::Counters,
     order::Order,
+    process::Process,
     settings::Settings,
     stop::{Stop, shortened},
+    tickets::{self, Exchanges},
     value::{self, NAME_BYTES_MAX},
     waits::Waits,
 };

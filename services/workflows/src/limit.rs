@@ -8,9 +8,9 @@ use std::{fmt::Display, time::Duration};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    tickets::{Bounds, Ticket},
     inbox::Source,
     operation::{Operation, Resumed, Scope},
+    tickets::{Bounds, Ticket},
     value::NAME_BYTES_MAX,
     waits::Expected,
 };

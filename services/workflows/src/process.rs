@@ -21,8 +21,7 @@ impl Process {
     pub(crate) fn of(node: &NodeRef) -> Arc<Self> {
         node.extension(|| Self {
             id: mix(node.random(), value::unix_ms(node.now())),
-            pub(crate) isolation: Arc::default(),
+            isolation: Arc::default(),
         })
     }
 }
-

@@ -32,7 +32,6 @@ pub(crate) struct Ticket {
     pub(crate) is_granted: bool,
 }
 
-
 /// Appends later exchanges to earlier ones.
 pub(crate) fn merge(earlier: &mut Exchanges, later: Exchanges) {
     for (limiter, Exchange { bounds, requested, returned }) in later {

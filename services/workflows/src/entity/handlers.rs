@@ -8,8 +8,8 @@ use crate::{
     contract::{Parent, RunInfo, RunStatus, Runs},
     head::Head,
     ids::UNIQUE_KEY_PREFIX,
-    tickets::Exchange,
     stop::shortened,
+    tickets::Exchange,
 };
 
 impl Runs for RunState {

@@ -5,13 +5,7 @@ use std::time::Duration;
 use qmesh::{Code, Context, Failure, Outcome, Reason, ServiceClient as _, Status};
 
 use super::{REMINDER, RunState};
-use crate::{
-    contract::RunsClient,
-    limit,
-    tickets::Exchange,
-    limiter::Grants,
-    value,
-};
+use crate::{contract::RunsClient, limit, limiter::Grants, tickets::Exchange, value};
 
 /// How often a limiter repeats its grants, to which a run that no longer has its ticket responds by returning it. An
 /// unused limiter is deleted then.

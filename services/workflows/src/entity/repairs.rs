@@ -9,9 +9,9 @@ use crate::{
     contract::{RunInfo, RunStatus},
     execution::Execution,
     head::{Head, History},
-    instances, journal, tickets,
+    instances, journal,
     resumption::{self, Resumption},
-    schedule, value,
+    schedule, tickets, value,
 };
 
 /// While a run is cancelled or compensating, `skip` gives up an attempt that has been in progress for this long.
@@ -123,7 +123,9 @@ impl RunState {
             )));
         }
         if instances::any_needs_format_1(cx) {
-            return Err(refusal("an instance of the workflow could not read it; upgrade qmesh on all".to_owned()));
+            return Err(refusal(
+                "an instance of the workflow could not read it; upgrade qmesh on all".to_owned(),
+            ));
         }
         let rows = cx.rows().await.map_err(|failure| Status::new(Code::Unavailable, failure.detail()))?;
         let mut history = History::read(&head, &rows).map_err(|why| Status::new(Code::DataLoss, why))?;

@@ -8,9 +8,9 @@ use serde::Serialize;
 use super::{Flow, group::Erased};
 use crate::{
     fingerprint::mix,
-    typed_hash,
     journal::{Entry, Kind},
     stop::Stop,
+    typed_hash,
 };
 
 /// An `async fn(&mut Flow, I) -> Result<T, Stop>`, or such an async closure, whose future is `Send`.

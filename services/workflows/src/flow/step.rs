@@ -10,13 +10,12 @@ use super::Flow;
 use crate::{
     attempts::{Attempt, Body, Policy},
     execution::UndoStep,
-    typed_hash,
     journal::{Entry, Kind, Outcome},
     limit::Limit,
     loss,
     operation::{Decode, Operation, Scope},
     stop::Stop,
-    value,
+    typed_hash, value,
 };
 
 /// A [step](Flow::step). Set its policy, then await it.
