@@ -67,7 +67,8 @@ pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u6
     let (Head { nonce, info, .. }, Entry { kind, name, .. }) = (head, entry);
     let text = format!("{nonce} {} {round} {kind} {what} {earlier} {name}", info.restarts);
     let mut key = format!("{:032x}", xxh3_128(text.as_bytes()));
-    while head.rejected_keys.contains(&key) {
+    // After a resumption, the journal may lack earlier entries like this one, and have later ones.
+    while head.rejected_keys.contains(&key) || journal.with_key(&key).is_some() {
         key = format!("{:032x}", xxh3_128(key.as_bytes()));
     }
     key
@@ -87,7 +88,7 @@ pub(crate) fn of_operation(head: &Head, number: usize, entry: &Entry) -> String 
 /// The number of the child that has this [id](of_operation).
 pub(crate) fn find_child(head: &Head, journal: &Journal, operation: &str) -> Option<usize> {
     let last = operation.rsplit('-').next()?;
-    let number = journal.child_with_key(last).or_else(|| last.parse().ok())?;
+    let number = journal.with_key(last).or_else(|| last.parse().ok())?;
     (number < journal.len() && of_operation(head, number, &journal[number]) == operation).then_some(number)
 }
 

@@ -34,8 +34,8 @@ pub(crate) struct Journal {
     changed: BTreeSet<usize>,
     /// The number of children by name.
     children: BTreeMap<String, usize>,
-    /// The numbers of the children, by their key.
-    child_keys: BTreeMap<String, usize>,
+    /// The numbers of the entries, by their key.
+    keys: BTreeMap<String, usize>,
     /// How many entries have the same name and arguments, by the hash of those.
     similar: BTreeMap<u64, usize>,
     undos: BTreeSet<usize>,
@@ -72,13 +72,13 @@ impl Journal {
 
     fn insert(&mut self, entry: Entry) {
         match entry.kind {
-            Kind::Child => {
-                *self.children.entry(entry.name.clone()).or_default() += 1;
-                self.child_keys.insert(entry.key.clone(), self.len());
-            }
+            Kind::Child => *self.children.entry(entry.name.clone()).or_default() += 1,
             Kind::Undo => self.undos.extend([self.len()]),
             Kind::Patch => self.patch_version = self.patch_version.max(entry.version),
             _ => {}
+        }
+        if !entry.key.is_empty() {
+            self.keys.insert(entry.key.clone(), self.len());
         }
         if entry.arguments_hash() != 0 {
             *self.similar.entry(likeness(&entry)).or_default() += 1;
@@ -144,8 +144,8 @@ impl Journal {
         self.children.get(name).copied().unwrap_or(0)
     }
 
-    pub(crate) fn child_with_key(&self, key: &str) -> Option<usize> {
-        self.child_keys.get(key).copied()
+    pub(crate) fn with_key(&self, key: &str) -> Option<usize> {
+        self.keys.get(key).copied()
     }
 
     /// How many entries have the name and the arguments of this one.
