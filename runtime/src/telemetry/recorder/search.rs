@@ -30,7 +30,7 @@ struct Part<'a> {
 }
 
 impl Recorder {
-    /// The root calls on this node that match the filter, newest first.
+    /// The calls on this node that match the filter, newest first.
     pub(crate) fn traces(&self, filter: &TraceFilter, may_read: MayRead<'_>) -> Vec<TraceInfo> {
         let max = usize::try_from(filter.max).unwrap_or(usize::MAX).min(ANSWER_TRACES_MAX);
         let text = filter.text.as_ref().map(|text| text.to_lowercase());
@@ -39,14 +39,13 @@ impl Recorder {
             if found.len() >= max {
                 break;
             }
-            let roots = stored.spans.iter().rev().filter(|span| span.is_root && matches_root(filter, span));
-            let mut roots = roots.peekable();
-            if roots.peek().is_none() {
+            let calls = matching_calls(filter, stored);
+            if calls.is_empty() {
                 continue;
             }
             let part = Part { id: *id, node: &self.node, stored, may_read };
             if part.matches(filter, text.as_deref()) {
-                found.extend(roots.map(|root| part.summary(root)));
+                found.extend(calls.into_iter().map(|call| part.summary(call)));
             }
         }
         found.truncate(max);
@@ -178,7 +177,19 @@ fn withhold(span: &RetainedSpan, info: &mut SpanInfo) {
     }
 }
 
-fn matches_root(filter: &TraceFilter, span: &RetainedSpan) -> bool {
+/// The root calls that match, or else one that was served inside them. A call to a service on the same node is no root.
+fn matching_calls<'a>(filter: &TraceFilter, stored: &'a RetainedTrace) -> Vec<&'a RetainedSpan> {
+    let matching = || stored.spans.iter().rev().filter(|span| matches_call(filter, span));
+    let mut calls: Vec<_> = matching().filter(|span| span.is_root).collect();
+    let selects_calls =
+        filter.service.is_some() || filter.outcome.is_some() || filter.min_ms > 0 || filter.max_ms.is_some();
+    if calls.is_empty() && selects_calls {
+        calls.extend(matching().find(|span| matches!(span.kind, SpanKind::Server | SpanKind::Consumer)));
+    }
+    calls
+}
+
+fn matches_call(filter: &TraceFilter, span: &RetainedSpan) -> bool {
     let matches_outcome = match filter.outcome.as_deref() {
         None => true,
         Some("failed") => span.has_failed(),

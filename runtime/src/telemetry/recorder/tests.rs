@@ -96,3 +96,24 @@ fn events_leave_room_for_the_failed_call_and_the_trace_counts_those_that_it_lack
     let notice = spans[0].attributes[names::INCOMPLETE].to_string();
     assert!(notice.contains(&format!("left out {} spans", 1001 - spans.len())), "{notice}");
 }
+
+#[test]
+fn a_failed_call_to_the_same_node_is_found_although_its_caller_succeeded() {
+    let recorder = recorder();
+    let root_call = call(&recorder, None, Vec::new());
+    for kind in [SpanKind::Server, SpanKind::Client] {
+        let mut nested = call(&recorder, Some(root_call.position), Vec::new());
+        (nested.span.name, nested.span.kind) = ("a.Inner/bad".into(), kind);
+        nested.span.status = Some(Status::ServiceError);
+        recorder.store_span(nested);
+    }
+    recorder.store_span(root_call);
+    for (filter, method) in [
+        (TraceFilter::default(), "c"),
+        (TraceFilter { service: Some("a.Inner".to_owned()), ..TraceFilter::default() }, "bad"),
+        (TraceFilter { outcome: Some("failed".to_owned()), ..TraceFilter::default() }, "bad"),
+    ] {
+        let listed = recorder.traces(&filter, &|_| true);
+        assert_eq!(listed.iter().map(|it| it.method.as_str()).collect::<Vec<_>>(), [method]);
+    }
+}
