@@ -26,7 +26,8 @@ pub(super) struct TypedMethod {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ending {
     Value,
-    ServiceError,
+    /// The handler returned an error or panicked, so the method exists.
+    HandlerFailure,
     Failure,
 }
 

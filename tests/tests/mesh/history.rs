@@ -108,6 +108,19 @@ async fn calls_and_rare_errors_are_counted_exactly_and_outlive_either_side() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_calls_by_name_are_counted_once() {
+    let mesh = mesh(Config::default()).await;
+    let arguments = serde_json::json!({ "millis": 500 });
+    for method in ["work", "guess"] {
+        mesh.node(2).call_json(TILL, method, &arguments, millis(100)).await.unwrap_err();
+    }
+    sleep(secs(1)).await;
+    let one = history(&mesh, Some(TILL)).await;
+    assert_eq!((one.total.sum.calls, one.total.sum.failed), (2, 2), "{one:?}");
+    assert_eq!(["work", "guess", "_OTHER"].map(|name| sum(&one, name).calls), [1, 0, 1], "{one:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn one_way_sends_are_counted_once() {
     let mesh = mesh(Config::default()).await;
     for node in [1, 2] {

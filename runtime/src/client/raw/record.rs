@@ -6,7 +6,7 @@ use serde_json::{Value, value::RawValue};
 use tokio::time::Instant;
 
 use crate::{
-    call::Failure,
+    call::{Failure, Reason},
     client::{CallOptions, Route, balance::AnswerKind, counting::Ending, outgoing::answer},
     codec::{Codec, Json},
     node::NodeInner,
@@ -110,7 +110,8 @@ impl<'a> CallRecord<'a> {
         let kind = answer.as_ref().map(|answer| answer::kind(reply(answer), code));
         let ending = match kind {
             Ok(AnswerKind::Value) => Ending::Value,
-            Ok(AnswerKind::Error(_)) => Ending::ServiceError,
+            Ok(AnswerKind::Error(_)) => Ending::HandlerFailure,
+            Err(failure) if failure.reason() == Reason::Panicked => Ending::HandlerFailure,
             Err(_) => Ending::Failure,
         };
         self.route.count_by_name(self.node, name, self.started_at, ending);

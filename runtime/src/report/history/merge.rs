@@ -6,13 +6,16 @@ use super::{
     BacklogPoint, BacklogRow, BusyKey, CallCounts, CallPoint, CallRow, History, HistoryQuery, Mark,
     NodeHistory, NodeMark, Side, incidents,
 };
-use crate::collections::{SortErased, VecMap};
+use crate::{
+    collections::{SortErased, VecMap},
+    telemetry::names::OTHER,
+};
 
 /// Maximum keys in a history.
 const KEYS_MAX: usize = 20;
 
 /// The calls of a service or method, as all its callers and all its instances have counted them.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Sides {
     called: Vec<CallCounts>,
     served: Vec<CallCounts>,
@@ -26,8 +29,15 @@ impl History {
         silent: BTreeMap<String, String>,
     ) -> Self {
         let (mut total, mut rows) = (Vec::new(), Vec::new());
-        for (name, sides) in by_name(parts) {
+        let mut all = by_name(parts);
+        if query.service.is_some() {
+            discount_served(&mut all);
+        }
+        for (name, sides) in all {
             let steps = sides.combined();
+            if steps.is_empty() {
+                continue;
+            }
             steps.iter().for_each(|counts| counts.add_to(&mut total));
             rows.push(row(query, name, &steps));
         }
@@ -58,6 +68,27 @@ fn by_name(parts: &[NodeHistory]) -> VecMap<&str, Sides> {
         series.steps.iter().for_each(|counts| counts.add_to(steps));
     }
     all
+}
+
+/// A caller counts a failed call by name as `_OTHER` until it knows that the method exists. This takes from those
+/// calls what only the instances have counted under a method's name.
+fn discount_served(methods: &mut VecMap<&str, Sides>) {
+    let (mut called, mut combined) = (Vec::new(), Vec::new());
+    for (_, sides) in methods.iter().filter(|(name, _)| **name != OTHER) {
+        sides.called.iter().for_each(|counts| counts.add_to(&mut called));
+        sides.clone().combined().iter().for_each(|counts| counts.add_to(&mut combined));
+    }
+    let Some((_, other)) = methods.iter_mut().find(|(name, _)| **name == OTHER) else { return };
+    other.called.retain_mut(|counts| {
+        let (named, all) = (at_step(&called, counts.step), at_step(&combined, counts.step));
+        counts.calls = counts.calls.saturating_sub(all.calls.saturating_sub(named.calls));
+        counts.failed = counts.failed.saturating_sub(all.failed.saturating_sub(named.failed));
+        counts.calls > 0 || counts.failed > 0
+    });
+}
+
+fn at_step(steps: &[CallCounts], step: u64) -> CallCounts {
+    steps.binary_search_by_key(&step, |counts| counts.step).map(|at| steps[at]).unwrap_or_default()
 }
 
 impl Sides {
