@@ -9,7 +9,7 @@ use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{
     HeaderMap, Request, Response,
     client::conn::http1::{self, SendRequest},
-    header::HOST,
+    header::{CONTENT_TYPE, HOST},
 };
 use hyper_util::rt::TokioIo;
 use opentelemetry_http::{HttpClient, HttpError};
@@ -89,6 +89,28 @@ impl Client {
     }
 }
 
+/// Why data is lost although the response has a status of success, if it is.
+fn loss_despite_success(response: &Response<Bytes>) -> Option<&'static str> {
+    if !response.status().is_success() {
+        return None;
+    }
+    let media_type = response.headers().get(CONTENT_TYPE);
+    if media_type.is_some_and(|it| it.as_bytes().to_ascii_lowercase().starts_with(b"text/html")) {
+        return Some("the response is an HTML page, so this is no OTLP receiver");
+    }
+    // The receiver's message is not shown, since it may quote the credentials.
+    has_rejected_items(response.body()).then_some("the receiver has rejected some or all items of a batch")
+}
+
+/// Whether `partial_success` starts with a count of rejected items. For every signal, both are field 1.
+fn has_rejected_items(body: &[u8]) -> bool {
+    const PARTIAL_SUCCESS_TAG: u8 = 0x0a;
+    const REJECTED_TAG: u8 = 0x08;
+    let [PARTIAL_SUCCESS_TAG, rest @ ..] = body else { return false };
+    let Some(length_end) = rest.iter().position(|byte| byte & 0x80 == 0) else { return false };
+    matches!(rest.get(length_end + 1..), Some([REJECTED_TAG, 1..=u8::MAX, ..]))
+}
+
 /// The text of an error and of its sources.
 fn with_sources(error: &(dyn Error + 'static)) -> String {
     let texts = successors(Some(error), |&error| error.source()).map(ToString::to_string);
@@ -106,7 +128,11 @@ impl HttpClient for Client {
         let response = posted.await.unwrap_or_else(|_late| {
             Err(format!("no response within {} ms", self.timeout.as_millis()).into())
         });
-        self.outage.set_cause(response.as_ref().err().map(|error| with_sources(&**error)));
+        // A loss is not returned as an error, because the exporter would send the batch again.
+        self.outage.set_cause(match &response {
+            Ok(response) => loss_despite_success(response).map(str::to_owned),
+            Err(error) => Some(with_sources(&**error)),
+        });
         response
     }
 }

@@ -23,13 +23,15 @@ pub(super) struct Outage {
     signal: Signal,
     /// The receiver, without secrets.
     receiver: String,
+    /// What to change, if the settings look like a common mistake.
+    advice: Option<&'static str>,
     /// Whether it is no failure if the receiver does not serve the signal.
     is_optional: bool,
     /// Set once the log has said that the receiver does not serve the signal.
     is_not_served: AtomicBool,
     /// Whether the exporter is kept from logging, which it does for each failure.
     is_muted: AtomicBool,
-    /// Why the connection of the current attempt failed. The HTTP exporter omits that from its error.
+    /// Why the current attempt failed, if the HTTP exporter omits that from its error or sees no error.
     cause: Mutex<Option<String>>,
     exporters: Arc<Exporters>,
     /// Set for the final flush, whose caller gets the error.
@@ -46,6 +48,7 @@ impl Outage {
         Self {
             signal: target.signal,
             receiver: format!("{} ({})", target.endpoint.origin, target.protocol.name()),
+            advice: target.advice(),
             is_optional: target.is_optional,
             is_not_served: AtomicBool::new(false),
             is_muted: AtomicBool::new(target.is_optional),
@@ -55,7 +58,7 @@ impl Outage {
         }
     }
 
-    /// Notes why the latest request got no response, or that it got one.
+    /// Notes why the latest request got no response or lost data, or that neither happened.
     pub(super) fn set_cause(&self, cause: Option<String>) {
         *self.cause.lock() = cause;
     }
@@ -64,6 +67,8 @@ impl Outage {
     pub(super) async fn attempt(&self, export: impl Future<Output = OTelSdkResult>) -> OTelSdkResult {
         let is_muted = self.is_muted.load(Relaxed);
         let result = if is_muted { export.with_subscriber(NoSubscriber::new()).await } else { export.await };
+        let cause = self.cause.lock().take();
+        let result = cause.map_or(result, |why| Err(OTelSdkError::InternalFailure(why)));
         self.is_muted.store(result.is_err(), Relaxed);
         let Err(error) = result else {
             if self.exporters.record(self.signal.name(), None) {
@@ -71,15 +76,16 @@ impl Outage {
             }
             return Ok(());
         };
-        let why = self.cause.lock().take().unwrap_or_else(|| match error {
+        let why = match error {
             OTelSdkError::InternalFailure(why) => why,
             other => other.to_string(),
-        });
+        };
         if self.is_optional && NOT_SERVED.iter().any(|end| why.ends_with(end)) {
             self.report_not_served();
             return Ok(());
         }
-        let why = format!("{}: {why}", self.receiver);
+        let advice = self.advice.map(|advice| format!("; {advice}")).unwrap_or_default();
+        let why = format!("{}: {why}{advice}", self.receiver);
         self.report_failure(&why);
         if self.is_ending.load(Relaxed) { Err(OTelSdkError::InternalFailure(why)) } else { Ok(()) }
     }
@@ -98,10 +104,12 @@ impl Outage {
     fn report_failure(&self, error: &str) {
         let (signal, variable) = (self.signal.name(), self.signal.exporter_variable());
         if !self.exporters.record(signal, Some(error.to_owned())) {
-            tracing::warn!(
-                target: "qmesh::telemetry", %error,
-                "{signal} are lost until their export works; if the receiver takes no {signal}, set {variable}=none"
-            );
+            let advice = if self.advice.is_some() {
+                String::new()
+            } else {
+                format!("; if the receiver takes no {signal}, set {variable}=none")
+            };
+            tracing::warn!(target: "qmesh::telemetry", %error, "{signal} are lost until their export works{advice}");
         }
     }
 }

@@ -93,6 +93,28 @@ impl ExportTarget {
             timeout: timeout(variables, signal),
         })
     }
+
+    /// What to change if the export fails, for settings that look like a common mistake.
+    pub(super) fn advice(&self) -> Option<&'static str> {
+        let has_two_signals = ["/v1/traces/v1/", "/v1/metrics/v1/", "/v1/logs/v1/"]
+            .into_iter()
+            .any(|paths| self.endpoint.path.contains(paths));
+        match (self.protocol, self.endpoint.port) {
+            (Protocol::Grpc, 4318) => Some(
+                "port 4318 usually takes HTTP: set OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf, or use port 4317",
+            ),
+            (Protocol::Http, 4317) => {
+                Some("port 4317 usually takes gRPC: set OTEL_EXPORTER_OTLP_PROTOCOL=grpc, or use port 4318")
+            }
+            (Protocol::Http, _) if has_two_signals => Some(
+                "remove /v1/SIGNAL from the end of OTEL_EXPORTER_OTLP_ENDPOINT, since each signal appends its own",
+            ),
+            (Protocol::Grpc, _) if has_two_signals => Some(
+                "a path is for HTTP: set OTEL_EXPORTER_OTLP_PROTOCOL=http/protobuf, and remove /v1/SIGNAL from the endpoint",
+            ),
+            _ => None,
+        }
+    }
 }
 
 fn is_enabled(variables: &mut Variables, signal: Signal, has_endpoint: bool) -> bool {

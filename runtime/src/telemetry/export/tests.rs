@@ -1,6 +1,10 @@
 //! Tests of ignored variables, sampling, failures and shutdown.
 
-use std::{thread, time::Duration};
+use std::{
+    io::{Read as _, Write as _},
+    thread,
+    time::Duration,
+};
 
 use opentelemetry::metrics::MeterProvider as _;
 use opentelemetry_sdk::trace::SamplingDecision;
@@ -77,6 +81,41 @@ fn a_failing_export_is_reported_with_its_receiver_and_cause() {
         let failures = export.telemetry().export_failures();
         let [("metrics", why)] = &failures[..] else { panic!("{failures:?}") };
         assert!(why.starts_with(&format!("{} ({protocol}): ", endpoint.1)), "{why}");
+    }
+}
+
+#[test]
+fn a_web_page_or_rejected_items_fail_an_export_despite_the_status_200() {
+    for (media_type, body, cause) in [
+        ("text/html; charset=utf-8", "<p>", "an HTML page"),
+        ("application/x-protobuf", "\n\x02\x08\x01", "has rejected"),
+    ] {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let variables = [
+            ("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned(), format!("http://{}", listener.local_addr().unwrap())),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL".to_owned(), "http/protobuf".to_owned()),
+        ];
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-type: {media_type}\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        thread::spawn(move || {
+            for stream in listener.incoming() {
+                let mut stream = stream.unwrap();
+                stream.read_exact(&mut [0]).unwrap();
+                stream.write_all(response.as_bytes()).unwrap();
+                // Closing with unread bytes would reset the connection.
+                drop(stream.read_to_end(&mut Vec::new()));
+            }
+        });
+        let export = Export::new(variables, "shop", false).unwrap();
+        let meters = export.meters.as_ref().unwrap();
+        meters.meter("shop").u64_counter("sold").build().add(1, &[]);
+        meters.force_flush().unwrap();
+        meters.force_flush().unwrap();
+        let failures = export.telemetry().export_failures();
+        let [("metrics", why)] = &failures[..] else { panic!("{failures:?}") };
+        assert!(why.contains(cause), "{why}");
     }
 }
 

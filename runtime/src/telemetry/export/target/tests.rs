@@ -177,3 +177,18 @@ proptest::proptest! {
         }
     }
 }
+
+#[test]
+fn common_mistakes_get_their_own_advice() {
+    for (url, protocol, expected) in [
+        ("http://localhost:4318", "grpc", Some("port 4318")),
+        ("http://localhost:4317", HTTP.1, Some("port 4317")),
+        ("http://localhost:4318/v1/traces", HTTP.1, Some("remove /v")),
+        ("http://localhost:4318", HTTP.1, None),
+        ("http://localhost:4317", "grpc", None),
+    ] {
+        for target in all(&[(ENDPOINT.0, url), (HTTP.0, protocol)]) {
+            assert_eq!(target.advice().and_then(|advice| advice.get(..9)), expected, "{url} {protocol}");
+        }
+    }
+}
