@@ -66,6 +66,10 @@ pub(crate) const KEY: &str = "qmesh.key";
 pub(crate) const ERROR_CODE: &str = "qmesh.error.code";
 /// The level of a log event.
 pub(crate) const LEVEL: &str = "level";
+/// The class of the exception that an event reports.
+pub(crate) const EXCEPTION_TYPE: &str = "exception.type";
+/// The text of the exception that an event reports.
+pub(crate) const EXCEPTION_MESSAGE: &str = "exception.message";
 
 pub(crate) const CLIENT_DURATION: &str = "rpc.client.call.duration";
 pub(crate) const SERVER_DURATION: &str = "rpc.server.call.duration";

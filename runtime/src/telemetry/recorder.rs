@@ -172,7 +172,7 @@ impl Recorder {
         mut fields: Vec<KeyValue>,
     ) {
         fields.insert(0, KeyValue::new(names::LEVEL, level.as_str()));
-        let class = (level == Level::ERROR).then(|| Class::new(&["logged"], &message));
+        let class = (level == Level::ERROR).then(|| Class::of_event(&["logged"], &message, &fields));
         let event = RetainedSpan {
             id: self.new_span(),
             parent: parent.span,

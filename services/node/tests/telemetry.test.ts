@@ -119,7 +119,7 @@ test("each kind of handler names its cause", async (t) => {
   const handlers = ["test.Failing/call", "test.Failing/notify", "test.Keyed/turn", "process jobs", "process news"];
   const logged = ["test.Failing/call", "test.Failing/stream", "test.Failing/notify", "test.Keyed/turn", "jobs/consume", "news/subscribe"];
   const causes = [
-    { how: "plain", status: "panicked", text: "the handler threw RangeError", exception: "RangeError" },
+    { how: "plain", status: "panicked", text: "the handler threw RangeError: pear", exception: "RangeError" },
     { how: "declared", status: "service_error", code: "NOT_FOUND", text: "no pear" },
     { how: "nested", status: "service_error", code: "NOT_FOUND", text: "no pear", exception: "ServiceError" },
   ];

@@ -39,6 +39,10 @@ class Logging:
         await asyncio.to_thread(log.warning, "in a thread")
         raise KeyError("pear")
 
+    async def relay(self, hops: int) -> None:
+        own = qmesh.client(Logging)
+        await (own.relay(hops - 1) if hops else own.fail())
+
 
 def spans_of(node: TemporaryNode, trace: str) -> Any:
     command = [os.environ["QMESH_BINARY"], "trace", trace, "-o", "json", f"--data-dir={node.data_dir}"]
@@ -58,6 +62,14 @@ async def test_records_and_exceptions_are_below_their_handler(node: TemporaryNod
     raised = events["test.Logging/fail raised an exception"]
     assert (raised["exception.type"], raised["exception.message"]) == ("KeyError", "'pear'")
     assert 'raise KeyError("pear")' in raised["exception.stacktrace"]
+
+
+async def test_nested_failures_do_not_bury_their_cause(node: TemporaryNode) -> None:
+    async with qmesh.serve(Logging()):
+        with pytest.raises(qmesh.Failure) as failed:
+            await qmesh.client(Logging).relay(4)
+    assert failed.value.message.count("did not catch") == 1
+    assert "the handler raised KeyError" in failed.value.message
 
 
 async def throw(how: str) -> None:
@@ -117,7 +129,7 @@ async def read(message: qmesh.Publication) -> None:
 @pytest.mark.parametrize(
     ("how", "status", "code", "text", "exception"),
     [
-        ("plain", "panicked", None, "the handler raised KeyError", "KeyError"),
+        ("plain", "panicked", None, "the handler raised KeyError: 'pear'", "KeyError"),
         ("declared", "service_error", "NOT_FOUND", "no pear", None),
         ("nested", "service_error", "NOT_FOUND", "no pear", "ServiceError"),
     ],

@@ -43,6 +43,10 @@ impl FailedCalls {
 
     /// Records a failure, unless the caller caused it. Services that no node offers are tracked separately.
     pub(crate) fn record(&self, service: &str, failure: &Failure) {
+        if failure.is_status() {
+            self.record_error(service, failure.code());
+            return;
+        }
         let is_callers_fault = matches!(
             failure.reason(),
             Reason::NoEndpoint
@@ -91,5 +95,19 @@ impl FailedCalls {
             last_ms: millis(known.last.elapsed()),
         });
         listed.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_counts_like_a_service_error_and_a_cancellation_does_not() {
+        for (code, listed) in [(None, 0), (Some(Code::NotFound), 0), (Some(Code::Internal), 1)] {
+            let calls = FailedCalls::default();
+            calls.record("a.B", &Failure::unknown(Reason::Cancelled, "no pear").with_code(code));
+            assert_eq!(calls.list().len(), listed, "{code:?}");
+        }
     }
 }

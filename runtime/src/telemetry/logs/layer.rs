@@ -176,7 +176,14 @@ impl TracingLayer {
         let late_trace = inherited::late_trace().filter(|_| position.is_none()).map(TraceId::from);
         // The records of a worker, and those of the `log` crate, come from one place in the code.
         let logger = fields.iter().find(|field| field.key.as_str() == "logger").map(|it| it.value.as_str());
-        let class = Class::new(&[metadata.name(), &target, logger.as_deref().unwrap_or_default()], &message);
+        let group: [&str; 5] = [
+            metadata.name(),
+            &target,
+            logger.as_deref().unwrap_or_default(),
+            call.service.as_deref().unwrap_or_default(),
+            call.method.unwrap_or_default(),
+        ];
+        let class = Class::of_event(&group, &message, &fields);
         let audience = Audience::of(&target, &fields, call.service.is_some() && !call.is_guessed);
         let node = call.node.map(|node| Arc::clone(&node.name));
         let record = Record {

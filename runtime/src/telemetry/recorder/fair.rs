@@ -7,7 +7,10 @@ use std::cmp::Reverse;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::collections::SortErased;
+use crate::{
+    collections::SortErased,
+    telemetry::{names, open_telemetry::KeyValue},
+};
 
 /// The entries that displace each other first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,6 +42,18 @@ impl Class {
         for word in text.split_ascii_whitespace() {
             if !word.bytes().any(|byte| byte.is_ascii_digit()) {
                 class.shape = hash(class.shape, word);
+            }
+        }
+        class
+    }
+
+    /// The class of a log event. Its error is part of the shape, because one message may report any error.
+    pub(crate) fn of_event(group: &[&str], message: &str, fields: &[KeyValue]) -> Self {
+        let mut class = Self::new(group, message);
+        for field in fields {
+            if [names::EXCEPTION_TYPE, names::EXCEPTION_MESSAGE, "error"].contains(&field.key.as_str()) {
+                let error = Self::new(&[], &field.value.as_str());
+                class.shape = xxh3_64_with_seed(&error.shape.to_le_bytes(), class.shape);
             }
         }
         class

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use super::{Recorder, RetainedSpan, store::RetainedTrace};
+use super::{Recorder, RetainedSpan, TEXT_BYTES_MAX, store::RetainedTrace};
 use crate::{
     report::{SpanInfo, TraceFilter, TraceInfo},
     telemetry::{
         names::{self, Status},
         open_telemetry::trace::{SpanKind, TraceId},
+        text::truncated,
     },
 };
 
@@ -17,6 +18,9 @@ const ANSWER_SPANS_MAX: usize = 1024;
 const ANSWER_TRACES_MAX: usize = 1024;
 /// Stands for a text that the reader may not see.
 const WITHHELD: &str = "withheld, since the service may refuse some callers; see `--trace-causes`";
+
+/// What the Python and Node.js packages tell a caller before the class of an uncaught exception.
+const UNCAUGHT_PREFIXES: [&str; 2] = ["the handler raised ", "the handler threw "];
 
 /// Whether the reader may see the data of a service, or else of the work outside all services.
 pub(crate) type MayRead<'a> = &'a dyn Fn(Option<&str>) -> bool;
@@ -112,6 +116,30 @@ impl Part<'_> {
             && text.is_none_or(has_text)
     }
 
+    /// Whether `ancestor` is among the ancestors of `span`.
+    fn is_below(&self, span: &RetainedSpan, ancestor: &RetainedSpan) -> bool {
+        let all = &self.stored.spans;
+        let parents = std::iter::successors(Some(span.parent), |id| {
+            all.iter().find(|it| it.id == *id).map(|it| it.parent)
+        });
+        // The limit ends a cycle.
+        parents.take(all.len()).any(|id| id == ancestor.id)
+    }
+
+    /// The span's detail with the message of its uncaught exception, if the reader may see that. A worker tells
+    /// its caller only the class, and logs the rest.
+    fn detail_with_exception(&self, span: &RetainedSpan) -> Option<String> {
+        let (_, class) = UNCAUGHT_PREFIXES.into_iter().find_map(|prefix| span.detail.split_once(prefix))?;
+        let event = self.stored.spans.iter().rev().find(|event| {
+            event.is_event
+                && event.text(names::EXCEPTION_TYPE).is_some_and(|name| name.ends_with(class))
+                && self.is_below(event, span)
+        })?;
+        let message = event.text(names::EXCEPTION_MESSAGE)?;
+        let detail = format!("{}: {message}", span.detail);
+        (!message.is_empty() && self.shows_data(event)).then(|| truncated(&detail, TEXT_BYTES_MAX).to_owned())
+    }
+
     fn summary(&self, root: &RetainedSpan) -> TraceInfo {
         let mut info = root.summary(self.id, self.node);
         // The last attempt is the one that has replied.
@@ -127,6 +155,9 @@ impl Part<'_> {
         if let Some(cause) = cause {
             let is_shown = !cause.has_data() || self.shows_data(cause);
             if is_shown { &cause.detail } else { WITHHELD }.clone_into(&mut info.detail);
+            if is_shown && let Some(detail) = self.detail_with_exception(cause) {
+                info.detail = detail;
+            }
         }
         info.key = info.key.filter(|_| self.shows_data(root));
         info
@@ -139,6 +170,9 @@ impl Part<'_> {
         let (mut shown, mut lacks_events) = (Vec::new(), false);
         for span in all.iter().take(room) {
             let mut info = span.info(self.id, node);
+            if let Some(detail) = self.detail_with_exception(span) {
+                info.detail = detail;
+            }
             if !self.shows_data(span) {
                 if span.is_event {
                     lacks_events = true;

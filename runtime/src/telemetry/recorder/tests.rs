@@ -117,3 +117,45 @@ fn a_failed_call_to_the_same_node_is_found_although_its_caller_succeeded() {
         assert_eq!(listed.iter().map(|it| it.method.as_str()).collect::<Vec<_>>(), [method]);
     }
 }
+
+/// Stores the trace of a handler that has logged an exception and failed. Returns its id.
+fn raise(recorder: &Recorder, field: &'static str, message: &'static str) -> String {
+    let mut served = call(recorder, None, Vec::new());
+    served.span.kind = SpanKind::Server;
+    served.span.status = Some(Status::ServiceError);
+    "the handler raised RuntimeError".clone_into(&mut served.span.detail);
+    let fields = vec![
+        KeyValue::new(names::EXCEPTION_TYPE, "RuntimeError".to_owned()),
+        KeyValue::new(field, message.to_owned()),
+        KeyValue::new("exception.stacktrace", "x".repeat(4000)),
+    ];
+    recorder.event(served.position, Level::ERROR, "a.B/c raised an exception".to_owned(), fields);
+    let id = served.position.trace.to_string();
+    recorder.store_span(served);
+    id
+}
+
+#[test]
+fn a_frequent_exception_displaces_no_rare_one_of_the_same_method() {
+    for field in [names::EXCEPTION_MESSAGE, "error"] {
+        let recorder = recorder();
+        let rare = raise(&recorder, field, "the checksum is wrong");
+        for _ in 0..3000 {
+            raise(&recorder, field, "connection refused");
+        }
+        assert_eq!(recorder.spans(&rare, &|_| true).len(), 2, "{field}");
+    }
+}
+
+#[test]
+fn the_cause_has_the_exceptions_message_if_the_reader_may_see_it() {
+    let recorder = recorder();
+    let id = raise(&recorder, names::EXCEPTION_MESSAGE, "no pear");
+    for may_read in [true, false] {
+        let listed = recorder.traces(&TraceFilter::default(), &|_| may_read);
+        let spans = recorder.spans(&id, &|_| may_read);
+        for detail in [&listed[0].detail, &spans.last().unwrap().detail] {
+            assert_eq!(detail.ends_with("RuntimeError: no pear"), may_read, "{detail}");
+        }
+    }
+}

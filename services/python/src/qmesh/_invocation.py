@@ -14,6 +14,8 @@ from ._streams import Inflow
 
 #: Keeps an error's frame below any limit of the node.
 MESSAGE_CHARACTERS_MAX = 4096
+#: Starts the message of a handler that has not caught the error of its own call.
+UNCAUGHT_PREFIX = "the handler did not catch "
 
 
 class Offer:
@@ -152,7 +154,9 @@ class Invocation:
             reason, code, message = "cancelled", Code.CANCELLED if self.is_answered else None, "the handler was cancelled"
         else:
             if cause := _call_error_in(error):
-                code, message = cause.code, f"the handler did not catch {type(cause).__name__}: {cause}"
+                # A prefix for each hop would push the cause beyond the length that a trace keeps.
+                is_relayed = UNCAUGHT_PREFIX in cause.message
+                code, message = cause.code, cause.message if is_relayed else f"{UNCAUGHT_PREFIX}{type(cause).__name__}: {cause}"
                 is_internal = cause.is_internal
             logger.error("%s raised an exception", name, exc_info=error)
         if self.is_answered:
