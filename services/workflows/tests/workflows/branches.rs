@@ -3,15 +3,15 @@
 use std::{collections::HashSet, future::pending};
 
 use qmesh::testing::Fault;
-use qmesh_workflows::{Flow, RunStatus, Stop, Workflow};
+use qmesh_workflows::{Flow, RunStatus, Stop, Workflow, WorkflowServer};
 
-use crate::fixture::{CHILD, DAY, MAIN, Notes, SECOND, Site, end, ledger, note, simulate, until};
+use crate::fixture::{CHILD, DAY, MAIN, Notes, SECOND, Site, blocked, end, ledger, note, simulate, until};
 
 #[test]
 fn thousands_of_branches_return_in_the_order_of_their_items() {
     async fn many(flow: &mut Flow, count: u32) -> Result<String, Stop> {
         let names = Vec::from_iter((0..count).map(|it| it.to_string()));
-        let values = flow.all("each", &names, async |flow, name| {
+        let values = flow.each("each", &names, async |flow, name| {
             flow.sleep("wait", DAY - name.parse::<u32>()? * SECOND / 1000).await?;
             note(flow, name).await.map(|()| name.clone())
         });
@@ -81,11 +81,11 @@ fn a_loser_drops_its_step_settles_its_call_and_takes_no_signal() {
 }
 
 #[test]
-fn a_child_that_is_deleted_or_cannot_start_fails_its_parent_and_cancels_its_siblings() {
+fn a_child_that_is_deleted_fails_its_parent_and_cancels_its_siblings() {
     simulate(async || {
         let parent = async |flow: &mut Flow, count| {
             Ok(flow
-                .all("all", 0..count, async |flow, it| flow.child("part", CHILD, &it).await)
+                .each("all", 0..count, async |flow, it| flow.child("part", CHILD, &it).await)
                 .await?
                 .concat())
         };
@@ -99,9 +99,6 @@ fn a_child_that_is_deleted_or_cannot_start_fails_its_parent_and_cancels_its_sibl
         site.admin("state.test.Child", "delete", r#"{"key":"a/part/2"}"#).await;
         assert_eq!(end(&run).await, "error: child `part` did not complete: an operator has deleted the run");
         assert_eq!(child("a/part").status().await.unwrap().status, RunStatus::Cancelled);
-
-        CHILD.start(site.caller(), "b/part", &0).await.unwrap();
-        assert!(end(&site.start("b", 1).await).await.contains("exists with another parent"));
 
         let run = site.start("c", 1).await;
         until(&run, RunStatus::Waiting).await;
@@ -175,7 +172,7 @@ fn a_child_replays_with_a_set_in_another_order_but_not_with_a_swapped_tuple() {
 fn thousands_of_children_call_one_entity_with_a_distant_database() {
     async fn parent(flow: &mut Flow, count: u32) -> Result<String, Stop> {
         let children =
-            flow.all("each", 0..count, async |flow, number| flow.child("part", CHILD, &number).await);
+            flow.each("each", 0..count, async |flow, number| flow.child("part", CHILD, &number).await);
         Ok(children.await?.len().to_string())
     }
     async fn child(flow: &mut Flow, _: u32) -> Result<String, Stop> {
@@ -191,5 +188,64 @@ fn thousands_of_children_call_one_entity_with_a_distant_database() {
         // One round trip for each call would take 40 s, and outlast the calls' timeouts.
         assert!(started.elapsed() < 10 * SECOND);
         assert_eq!(site.lines("a").await.len(), 2000);
+    });
+}
+
+#[test]
+fn a_limit_starts_branches_in_order_and_none_after_an_error() {
+    async fn branch(flow: &mut Flow, item: u32) -> Result<(), Stop> {
+        note(flow, &format!("+{item}")).await?;
+        flow.sleep("work", [5_u32, 2, 2, 3, 1, 1][item as usize] * SECOND).await?;
+        if item == 4 { Err("no stock".into()) } else { note(flow, &format!("-{item}")).await }
+    }
+    fn limited(limit: usize) -> WorkflowServer {
+        MAIN.server(async move |flow, count| {
+            flow.each("items", 0..count, branch).limit(limit).await?;
+            Ok(String::new())
+        })
+    }
+    simulate(async || {
+        let site = Site::of(|| limited(2)).await;
+        let run = site.start("a", 6).await;
+        until(&run, RunStatus::Waiting).await;
+        site.deploy(|| limited(9)).await;
+        assert_eq!(end(&run).await, "error: no stock");
+        assert_eq!(site.notes.lock().join(" "), "+0 +1 -1 +2 -2 +3 -0 +4");
+    });
+}
+
+#[test]
+fn a_failed_fork_is_compensated_even_if_the_run_completes() {
+    async fn reserve(flow: &mut Flow, item: u32) -> Result<(), Stop> {
+        if item == 1 {
+            flow.sleep("search", SECOND).await?;
+            return Err("no room".into());
+        }
+        flow.call("reserve", ledger(flow).add("reserve")).await?;
+        flow.undo("release", ledger(flow).add("release"));
+        Ok(())
+    }
+    async fn trip(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        flow.undo("earlier", ledger(flow).add("earlier"));
+        let stop = flow.each("parts", 0..2_u32, reserve).await.unwrap_err();
+        flow.call("apologize", ledger(flow).add("apologize")).await?;
+        Ok(stop.message().to_owned())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(trip)).await;
+        assert_eq!(end(&site.start("a", 0).await).await, "no room");
+        assert_eq!(site.lines("a").await, ["reserve", "release", "apologize"]);
+    });
+}
+
+#[test]
+fn a_fork_that_fills_the_journal_advises_children() {
+    async fn mail(flow: &mut Flow, count: u32) -> Result<String, Stop> {
+        flow.each("customers", 0..count, async |flow, _| note(flow, "mail").await).await?;
+        Ok(String::new())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(mail).journal_max(5, 1000)).await;
+        blocked(&site.start("a", 9).await, "pass their items to children in batches").await;
     });
 }

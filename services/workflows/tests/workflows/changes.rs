@@ -1,15 +1,11 @@
 //! Changed and faulty code, versions, replay tests, and the limits of a journal.
 
-use std::{env, fs, future::ready};
+use std::future::ready;
 
 use qmesh_workflows::{Flow, RunStatus, Stop, WorkflowServer, testing::replay};
 use tokio::time::{sleep, timeout};
 
-use crate::{
-    faults::place,
-    fixture::{MAIN, Notes, SECOND, Site, blocked, end, ledger, note, simulate, until},
-    order,
-};
+use crate::fixture::{MAIN, Notes, SECOND, Site, blocked, effect, end, ledger, note, simulate, until};
 
 const ORIGINAL: &str = "a b call:1 number fork wait z";
 
@@ -23,7 +19,7 @@ fn program(words: &'static str) -> WorkflowServer {
                 "number" => drop(flow.step("value", |_| ready(Ok::<_, Stop>(1))).await),
                 "text" => drop(flow.step("value", |_| ready(Ok::<_, Stop>(String::new()))).await),
                 "fork" | "wider" | "longer" => {
-                    let all = flow.all("fork", 0..2 + u8::from(word == "wider"), async |flow, _| {
+                    let all = flow.each("fork", 0..2 + u8::from(word == "wider"), async |flow, _| {
                         note(flow, "x").await?;
                         if word == "longer" { note(flow, "y").await } else { Ok(()) }
                     });
@@ -47,7 +43,7 @@ fn changed_code_blocks_without_effects_until_it_is_rolled_back() {
         let site = Site::of(|| program(ORIGINAL)).await;
         let run = site.start("a", 0).await;
         until(&run, RunStatus::Waiting).await;
-        let exported = site.admin("workflow.test.Main", "export", r#"{"id":"a"}"#).await;
+        let exported = site.export("a").await;
         for (words, message) in [
             ("a new b", "the code has step `new` where the journal has step `b`"),
             ("b a", "the code has step `b` where the journal has step `a`"),
@@ -92,6 +88,85 @@ fn runs_keep_their_version_and_newer_ones_wait_for_their_program() {
         site.deploy(second).await;
         assert_eq!(end(&new).await, "done");
         assert_eq!(*site.notes.lock(), ["guarded"]);
+    });
+}
+
+#[test]
+fn an_old_instance_leaves_new_runs_to_a_newer_one() {
+    simulate(async || {
+        let site = Site::new(2, 0, || vec![program("wait new").version(2)]).await;
+        site.mesh.stop(1).await;
+        let mut runs = Vec::new();
+        for id in 0..10 {
+            runs.push(site.start(&id.to_string(), 0).await);
+        }
+        site.install(|| program("wait old"));
+        site.mesh.restart(1).await;
+        site.mesh.agree(20 * SECOND).await;
+        for run in &runs {
+            assert_eq!(run.status().await.unwrap().status, RunStatus::Waiting);
+        }
+        for run in &runs {
+            run.signal("go", &()).await.unwrap();
+            assert_eq!(end(run).await, "done");
+        }
+        assert_eq!(*site.notes.lock(), ["new"; 10]);
+    });
+}
+
+#[test]
+fn a_patch_applies_to_the_runs_that_have_not_passed_it() {
+    async fn patched(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        flow.signal::<()>("go").await?;
+        let name = if flow.patched("change") { "new" } else { "old" };
+        note(flow, name).await?;
+        flow.signal::<()>("go").await?;
+        Ok(name.to_owned())
+    }
+    simulate(async || {
+        let site = Site::of(|| program("wait old wait")).await;
+        let before = site.start("before", 0).await;
+        let past = site.start("past", 0).await;
+        past.signal("go", &()).await.unwrap();
+        site.wait_for_notes(1).await;
+        until(&past, RunStatus::Waiting).await;
+
+        site.deploy(|| MAIN.server(patched).version(2)).await;
+        before.signal("go", &()).await.unwrap();
+        past.signal("go", &()).await.unwrap();
+        assert_eq!(end(&past).await, "old");
+        site.wait_for_notes(2).await;
+        until(&before, RunStatus::Waiting).await;
+        let rollback = replay(program("wait old wait"), &site.export("before").await).await;
+        assert!(rollback.unwrap_err().to_string().contains("the run has version 2"));
+
+        site.crash().await;
+        before.signal("go", &()).await.unwrap();
+        assert_eq!(end(&before).await, "new");
+    });
+}
+
+#[test]
+fn a_running_run_can_switch_from_all_to_each() {
+    async fn mail(flow: &mut Flow, seconds: u32) -> Result<String, Stop> {
+        effect(flow, &seconds.to_string(), seconds * SECOND).await?;
+        Ok(seconds.to_string())
+    }
+    #[expect(deprecated, reason = "released programs use it")]
+    async fn with_all(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        Ok(flow.all("mail", 0..3_u32, mail).await?.concat())
+    }
+    async fn with_each(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        Ok(flow.each("mail", 0..3_u32, mail).await?.concat())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(with_all)).await;
+        let run = site.start("a", 0).await;
+        sleep(3 * SECOND / 2).await;
+        site.deploy(|| MAIN.server(with_each)).await;
+        assert_eq!(end(&run).await, "012");
+        assert_eq!(site.notes.lock().len(), 4, "only the open step is repeated");
+        assert!(site.keys().values().all(|keys| keys.len() == 1));
     });
 }
 
@@ -146,31 +221,4 @@ fn a_full_journal_continues_after_a_restart_or_under_a_higher_limit() {
             assert_eq!(run.status().await.unwrap().restarts > 0, restarts);
         });
     }
-}
-
-#[test]
-fn journals_of_format_1_replay_and_damaged_ones_are_refused() {
-    simulate(async || {
-        let (sample, server) =
-            (include_str!("journal-1.jsonl"), || order::servers().remove(0).dependency(Notes::default()));
-        assert_eq!(replay(server(), &format!("\u{feff}{}", sample.replace('\n', "\r\n"))).await.unwrap(), 2);
-        for damaged in ["", &sample[..99], &sample.replace("entry/0000000001", "entry/0000000099")] {
-            assert!(replay(server(), damaged).await.unwrap_err().to_string().contains("invalid"));
-        }
-    });
-}
-
-#[test]
-#[ignore = "makes a fixture in the file QMESH_WRITE_JOURNAL, and checks nothing"]
-fn write_a_sample_of_the_present_format() {
-    simulate(async || {
-        let site = Site::new(1, 0, order::servers).await;
-        place(&site, "a", order::FAILS).await;
-        let waiting = site.start("b", order::COMPLETES).await;
-        waiting.signal("other", &7).await.unwrap();
-        until(&waiting, RunStatus::Waiting).await;
-        let export = async |id| site.admin("workflow.test.Main", "export", id).await + "\n";
-        let sample = export(r#"{"id":"a"}"#).await + &export(r#"{"id":"b"}"#).await;
-        fs::write(env::var("QMESH_WRITE_JOURNAL").unwrap(), sample).unwrap();
-    });
 }

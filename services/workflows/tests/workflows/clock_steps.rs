@@ -4,7 +4,7 @@ use std::future::pending;
 
 use qmesh::testing::Fault;
 use qmesh_workflows::{Flow, RunStatus, Stop};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::fixture::{DAY, MAIN, Notes, SECOND, Site, end, note, simulate, until};
 
@@ -33,30 +33,20 @@ async fn step_clocks(site: &Site, hours: i64) {
     }
 }
 
-/// Makes no call, because that would activate the run.
-async fn wait_for_notes(site: &Site, count: usize) {
-    let noted = async {
-        while site.notes.lock().len() < count {
-            sleep(SECOND / 100).await;
-        }
-    };
-    timeout(30 * SECOND, noted).await.expect("the run continues");
-}
-
 #[test]
 fn a_backward_step_extends_neither_a_lease_nor_a_backoff() {
     for (first_attempt, crashes) in [(HANGS, true), (FAILS, true), (FAILS, false)] {
         simulate(async || {
             let site = Site::of(|| MAIN.server(second_attempt_succeeds)).await;
             let run = site.start("a", first_attempt).await;
-            wait_for_notes(&site, 1).await;
+            site.wait_for_notes(1).await;
             sleep(SECOND / 5).await;
             step_clocks(&site, -8).await;
             assert_eq!(site.notes.lock().len(), 1);
             if crashes {
                 site.crash().await;
             }
-            wait_for_notes(&site, 2).await;
+            site.wait_for_notes(2).await;
             assert_eq!(end(&run).await, "done");
         });
     }
@@ -78,6 +68,6 @@ fn a_sleep_ends_at_its_date() {
             assert!(site.notes.lock().is_empty(), "{hours}");
         }
         step_clocks(&site, 1).await;
-        wait_for_notes(&site, 1).await;
+        site.wait_for_notes(1).await;
     });
 }

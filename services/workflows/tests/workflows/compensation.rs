@@ -2,10 +2,10 @@
 
 use std::future::ready;
 
-use qmesh_workflows::{Flow, RunStatus, Stop};
+use qmesh_workflows::{Flow, RunStatus, Stop, testing::replay};
 use tokio::time::sleep;
 
-use crate::fixture::{MAIN, Notes, SECOND, Site, blocked, end, ledger, note, simulate, until};
+use crate::fixture::{DAY, MAIN, Notes, SECOND, Site, blocked, end, ledger, note, simulate, until};
 
 async fn strict(flow: &mut Flow, fails: bool) -> Result<String, Stop> {
     for line in ["first", "strict", "last"] {
@@ -90,7 +90,7 @@ fn a_blocked_run_settles_its_open_call_and_compensates_without_its_code() {
 fn a_cancellation_after_a_panic_or_a_full_journal_compensates_each_call() {
     async fn book(flow: &mut Flow, count: u32) -> Result<String, Stop> {
         note(flow, "first").await?;
-        let all = flow.all("all", 0..count, async |flow, number| {
+        let all = flow.each("all", 0..count, async |flow, number| {
             if number == 0 {
                 let defect = async |_| -> Result<(), Stop> {
                     sleep(SECOND).await;
@@ -112,6 +112,49 @@ fn a_cancellation_after_a_panic_or_a_full_journal_compensates_each_call() {
             run.cancel().await.unwrap();
             assert_eq!(end(&run).await, "error: the run was cancelled");
             assert_eq!(site.lines(id).await.join(" "), lines);
+        }
+    });
+}
+
+#[test]
+fn the_next_attempt_of_a_rejected_compensation_reaches_its_handler() {
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(async |flow, _| strict(flow, true).await)).await;
+        let run = site.start("a", 0).await;
+        until(&run, RunStatus::Retrying).await;
+        site.ledger("a").add("allowed").await.unwrap();
+        sleep(3 * SECOND).await;
+        assert_eq!(run.status().await.unwrap().status, RunStatus::Failed);
+        assert_eq!(site.lines("a").await, ["last", "allowed", "strict", "first"]);
+    });
+}
+
+#[test]
+fn a_loop_that_ignores_errors_ends_soon_after_its_cancellation() {
+    async fn remind(flow: &mut Flow) -> Result<(), Stop> {
+        while flow.signal::<()>("paid").within(DAY).await.is_err() {
+            drop(note(flow, "remind").await);
+        }
+        Ok(())
+    }
+    async fn invoice(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        if flow.id() == "loses" {
+            flow.race("race", remind, async |flow| flow.sleep("deadline", SECOND).await).await?;
+        } else {
+            remind(flow).await?;
+        }
+        Ok("done".to_owned())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(invoice)).await;
+        let run = site.start("cancelled", 0).await;
+        run.cancel().await.unwrap();
+        assert_eq!(end(&run).await, "error: the run was cancelled");
+        assert_eq!(end(&site.start("loses", 0).await).await, "done");
+        for id in ["cancelled", "loses"] {
+            let exported = site.export(id).await;
+            assert!(exported.matches("entry/").count() < 20, "{exported}");
+            replay(MAIN.server(invoice).dependency(Notes::default()), &exported).await.unwrap();
         }
     });
 }

@@ -1,15 +1,22 @@
 //! A mesh with workflows, and a durable ledger that shows their effects.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use qmesh::{
-    Codec, NodeRef,
+    Code, Codec, NodeRef, Status,
     prelude::*,
     raw::{RawBody, RawRequest},
     testing::{MemoryStore, Mesh, each_seed},
 };
-use qmesh_workflows::{Flow, Run, RunInfo, RunStatus, Stop, Workflow, WorkflowServer};
+use qmesh_workflows::{
+    Attempt, Flow, Run, RunInfo, RunStatus, Stop, Workflow, WorkflowError, WorkflowServer,
+};
 use tokio::time::{sleep, timeout};
 
 use crate::trigger::Trigger;
@@ -19,12 +26,19 @@ pub(crate) const DAY: Duration = Duration::from_hours(24);
 pub(crate) const MAIN: Workflow<u32, String> = Workflow::new("test.Main");
 pub(crate) const CHILD: Workflow<u32, String> = Workflow::new("test.Child");
 
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Quote {
+    pub(crate) discount: Option<u32>,
+}
+
 #[qmesh::service(name = "test.Ledger")]
 pub(crate) trait Ledger {
     /// Returns the number of lines. The line `strict` needs the line `allowed`.
     async fn add(&mut self, line: String) -> Result<usize, String>;
     #[idempotent]
     async fn lines(&self) -> Vec<String>;
+    #[idempotent]
+    async fn quote(&self) -> Quote;
 }
 
 impl Ledger for Vec<String> {
@@ -33,6 +47,7 @@ impl Ledger for Vec<String> {
             "strict" if !self.iter().any(|it| it == "allowed") => return Err("not allowed".to_owned()),
             "slow" => sleep(3 * SECOND).await,
             "never" => sleep(30 * SECOND).await,
+            "panic" => panic!("a defect"),
             _ => {}
         }
         self.push(line);
@@ -41,6 +56,10 @@ impl Ledger for Vec<String> {
 
     async fn lines(&self) -> Self {
         self.clone()
+    }
+
+    async fn quote(&self) -> Quote {
+        Quote { discount: Some(500) }
     }
 }
 
@@ -73,6 +92,19 @@ pub(crate) async fn note(flow: &mut Flow, name: &str) -> Result<(), Stop> {
         Ok::<_, Stop>(())
     })
     .await
+}
+
+/// A step that notes its effect with its key, for [`Site::keys`], and then takes this long.
+pub(crate) async fn effect(flow: &mut Flow, what: &str, time: Duration) -> Result<(), Stop> {
+    let notes = flow.dependency::<Notes>();
+    let step = flow.step("effect", |attempt: Attempt| {
+        notes.lock().push(format!("{what}: {attempt}"));
+        async move {
+            sleep(time).await;
+            Ok::<_, Stop>(())
+        }
+    });
+    step.await
 }
 
 impl Site {
@@ -125,8 +157,13 @@ impl Site {
         self.mesh.agree(20 * SECOND).await;
     }
 
-    pub(crate) async fn deploy(&self, main: impl Fn() -> WorkflowServer + Send + 'static) {
+    /// Sets the program of the servers that start from now on.
+    pub(crate) fn install(&self, main: impl Fn() -> WorkflowServer + Send + 'static) {
         *self.program.lock() = Box::new(move || vec![main()]);
+    }
+
+    pub(crate) async fn deploy(&self, main: impl Fn() -> WorkflowServer + Send + 'static) {
+        self.install(main);
         self.crash().await;
     }
 
@@ -134,9 +171,50 @@ impl Site {
         self.mesh.fast_forward(&self.store, time).await;
     }
 
+    /// Makes no call, because that would activate a run.
+    pub(crate) async fn wait_for_notes(&self, count: usize) {
+        eventually(|| self.notes.lock().len() >= count).await;
+    }
+
+    /// The keys of each [`effect`]. Panics if a key names two.
+    pub(crate) fn keys(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let notes = self.notes.lock().clone();
+        let mut effects = BTreeMap::new();
+        let mut keys = BTreeMap::<String, BTreeSet<String>>::new();
+        for note in &notes {
+            let (what, key) = note.split_once(": ").unwrap();
+            assert_eq!(*effects.entry(key).or_insert(what), what, "the key {key} names two effects");
+            keys.entry(what.to_owned()).or_default().insert(key.to_owned());
+        }
+        keys
+    }
+
+    /// The lines of a backup of the main workflow.
+    pub(crate) async fn back_up(&self) -> Vec<Bytes> {
+        let arguments = "{}".into();
+        let request =
+            RawRequest { method: "export".into(), arguments, download: true, ..RawRequest::default() };
+        match self.caller().raw_client("state.test.Main", Codec::Json).call(request).await.unwrap().body {
+            RawBody::Items(lines) => lines.collect().await.unwrap(),
+            RawBody::Value(value) => panic!("not a stream: {value:?}"),
+        }
+    }
+
+    pub(crate) async fn restore(&self, backup: Vec<Bytes>) {
+        let arguments = r#"{"replace":true}"#.into();
+        let upload = Some(Receiver::of(backup));
+        let request = RawRequest { method: "import".into(), arguments, upload, ..RawRequest::default() };
+        self.caller().raw_client("state.test.Main", Codec::Json).call(request).await.unwrap();
+    }
+
+    /// A run of the main workflow with its journal.
+    pub(crate) async fn export(&self, id: &str) -> String {
+        self.admin("workflow.test.Main", "export", &format!(r#"{{"id":"{id}"}}"#)).await
+    }
+
     /// Calls a companion. The items of a stream are joined.
-    pub(crate) async fn admin(&self, service: &str, method: &str, arguments: &'static str) -> String {
-        let (download, arguments) = (method == "export", arguments.into());
+    pub(crate) async fn admin(&self, service: &str, method: &str, arguments: &str) -> String {
+        let (download, arguments) = (method == "export", arguments.to_owned().into());
         let request = RawRequest { method: method.into(), arguments, download, ..RawRequest::default() };
         match self.caller().raw_client(service, Codec::Json).call(request).await.unwrap().body {
             RawBody::Value(value) => String::from_utf8(value.to_vec()).unwrap(),
@@ -149,6 +227,30 @@ impl Site {
                 .collect(),
         }
     }
+}
+
+pub(crate) async fn eventually(condition: impl Fn() -> bool) {
+    let holds = async {
+        while !condition() {
+            sleep(SECOND / 100).await;
+        }
+    };
+    timeout(30 * SECOND, holds).await.expect("the runs continue");
+}
+
+/// The code with which a run has rejected a request.
+pub(crate) fn code<T>(result: Result<T, impl Into<WorkflowError>>) -> Option<Code> {
+    if let Err(WorkflowError::Rejected(Status { code, .. })) = result.map_err(Into::into) {
+        Some(code)
+    } else {
+        None
+    }
+}
+
+/// Checks that a run has rejected a request with this message.
+pub(crate) fn refused<T>(result: Result<T, impl Into<WorkflowError>>, message: &str) {
+    let error: WorkflowError = result.err().expect("the request is refused").into();
+    assert!(error.to_string().contains(message), "{error}");
 }
 
 pub(crate) async fn until(run: &Run<String>, status: RunStatus) -> RunInfo {

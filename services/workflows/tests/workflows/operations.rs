@@ -6,21 +6,13 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use qmesh::{Backoff, Code, Status, durable::Find as _, prelude::*};
-use qmesh_workflows::{Flow, RunStatus, Stop, Workflow, WorkflowError};
+use qmesh::{Backoff, Code, durable::Find as _, prelude::*};
+use qmesh_workflows::{Flow, RunStatus, Stop, Workflow};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{
-    DAY, LedgerClient, MAIN, Notes, SECOND, Site, blocked, end, ledger, note, simulate, until,
+    DAY, LedgerClient, MAIN, Notes, SECOND, Site, blocked, code, end, ledger, note, simulate, until,
 };
-
-fn code<T>(result: Result<T, impl Into<WorkflowError>>) -> Option<Code> {
-    if let Err(WorkflowError::Rejected(Status { code, .. })) = result.map_err(Into::into) {
-        Some(code)
-    } else {
-        None
-    }
-}
 
 /// One step of this many seconds, of which three run at once.
 async fn slow(flow: &mut Flow, seconds: u32) -> Result<String, Stop> {

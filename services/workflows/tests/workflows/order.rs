@@ -1,4 +1,4 @@
-//! A workflow with every kind of operation. `journal-1.jsonl` has two of its runs, so it must not change.
+//! A workflow with every kind of operation. Each `journal-*.jsonl` has two of its runs, so it must not change.
 
 use qmesh::Backoff;
 use qmesh_workflows::{Flow, Stop, WorkflowServer};

@@ -1,0 +1,108 @@
+//! Stored runs of each format. Commit cc31c7e8 has written `journal-1.jsonl`.
+
+use std::{collections::BTreeSet, env, fs};
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use qmesh::Codec;
+use qmesh_workflows::{RunStatus, testing::replay};
+use serde::Serialize;
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
+
+use crate::{
+    faults::place,
+    fixture::{MAIN, Notes, Site, end, simulate, until},
+    order,
+};
+
+const FORMAT_1: &str = include_str!("journal-1.jsonl");
+const FORMAT_2: &str = include_str!("journal-2.jsonl");
+
+#[test]
+fn journals_of_each_format_replay_and_damaged_ones_are_refused() {
+    simulate(async || {
+        let server = || order::servers().remove(0).dependency(Notes::default());
+        for sample in [FORMAT_1, FORMAT_2] {
+            assert_eq!(
+                replay(server(), &format!("\u{feff}{}", sample.replace('\n', "\r\n"))).await.unwrap(),
+                2
+            );
+            for damaged in ["", &sample[..99], &sample.replace("entry/0000000001", "entry/0000000099")] {
+                assert!(replay(server(), damaged).await.unwrap_err().to_string().contains("invalid"));
+            }
+        }
+    });
+}
+
+#[test]
+fn a_run_of_format_1_resumes_with_the_ids_that_it_had() {
+    // The whole journal, and the one before its step `charge`.
+    for (entries, keys) in [(10, &[][..]), (3, &["18bcfe56a3b9fb4ed834d0bcc4d-0-3"][..])] {
+        simulate(async || {
+            let site = Site::new(1, 0, order::servers).await;
+            site.restore(backup_of_the_waiting_run(entries)).await;
+            let run = MAIN.run(site.caller(), "b");
+            run.signal("approved", &"ada".to_owned()).await.unwrap();
+            assert!(end(&run).await.starts_with("1 ada parcel"));
+            let used = BTreeSet::from_iter(site.notes.lock().clone());
+            assert_eq!(Vec::from_iter(used), keys);
+            assert!(site.export("b").await.starts_with(r#"{"format":1,"#), "the release can still read it");
+        });
+    }
+}
+
+/// The run `b` of format 1 with its first entries, as `qmesh state export` writes it.
+fn backup_of_the_waiting_run(entries: usize) -> Vec<Bytes> {
+    let mut exported: Value = serde_json::from_str(FORMAT_1.lines().nth(1).unwrap()).unwrap();
+    exported["run"]["entries"] = entries.into();
+    let record = record_of(&json!({"run": exported["run"]}));
+    let mut checksum = Xxh3Default::new();
+    let mut count = |id: &str, time: u64, data: &[u8]| {
+        for part in ["b".as_bytes(), id.as_bytes(), &time.to_le_bytes(), data] {
+            checksum.update(&(part.len() as u64).to_le_bytes());
+            checksum.update(part);
+        }
+        BASE64.encode(data)
+    };
+    let mut lines = vec![json!({"backup": {"format": 1, "service": MAIN.name()}})];
+    let data = count("", 0, &record);
+    lines.push(json!({"entity": {"key": "b", "due": null, "data": data}}));
+    for (id, row) in exported["rows"].as_object().unwrap() {
+        if id.strip_prefix("entry/").is_some_and(|number| number.parse::<usize>().unwrap() >= entries) {
+            continue;
+        }
+        let content = BASE64.decode(row.as_str().unwrap().as_bytes()).unwrap();
+        let row_checksum = xxh3_64_with_seed(&content, xxh3_64(id.as_bytes())).to_le_bytes();
+        let data = count(id, u64::MAX, &[&row_checksum[..], &content[..]].concat());
+        lines.push(json!({"row": {"key": "b", "id": id, "data": data}}));
+    }
+    lines.push(json!({"end": {"entities": 1, "checksum": format!("{:016x}", checksum.digest())}}));
+    lines.iter().map(|line| line.to_string().into()).collect()
+}
+
+/// The stored form of an entity with this state.
+fn record_of(state: &Value) -> Vec<u8> {
+    #[derive(Serialize)]
+    struct Record {
+        version: u32,
+        state: Bytes,
+    }
+    let record = Record { version: 1, state: Bytes::from(Codec::Exact.encode(state).unwrap()) };
+    let body = Codec::MessagePack.encode(&record).unwrap();
+    [&[1_u8][..], &xxh3_64(&body).to_le_bytes()[..], &body[..]].concat()
+}
+
+#[test]
+#[ignore = "makes a fixture in the file QMESH_WRITE_JOURNAL, and checks nothing"]
+fn write_a_sample_of_the_present_format() {
+    simulate(async || {
+        let site = Site::new(1, 0, order::servers).await;
+        place(&site, "a", order::FAILS).await;
+        let waiting = site.start("b", order::COMPLETES).await;
+        waiting.signal("other", &7).await.unwrap();
+        until(&waiting, RunStatus::Waiting).await;
+        let sample = format!("{}\n{}\n", site.export("a").await, site.export("b").await);
+        fs::write(env::var("QMESH_WRITE_JOURNAL").unwrap(), sample).unwrap();
+    });
+}
