@@ -19,9 +19,6 @@ const ANSWER_TRACES_MAX: usize = 1024;
 /// Stands for a text that the reader may not see.
 const WITHHELD: &str = "withheld, since the service may refuse some callers; see `--trace-causes`";
 
-/// What the Python and Node.js packages tell a caller before the class of an uncaught exception.
-const UNCAUGHT_PREFIXES: [&str; 2] = ["the handler raised ", "the handler threw "];
-
 /// Whether the reader may see the data of a service, or else of the work outside all services.
 pub(crate) type MayRead<'a> = &'a dyn Fn(Option<&str>) -> bool;
 
@@ -129,10 +126,13 @@ impl Part<'_> {
     /// The span's detail with the message of its uncaught exception, if the reader may see that. A worker tells
     /// its caller only the class, and logs the rest.
     fn detail_with_exception(&self, span: &RetainedSpan) -> Option<String> {
-        let (_, class) = UNCAUGHT_PREFIXES.into_iter().find_map(|prefix| span.detail.split_once(prefix))?;
+        if span.detail.is_empty() {
+            return None;
+        }
+        let is_named = |class: String| class.rsplit('.').next().is_some_and(|it| span.detail.ends_with(it));
         let event = self.stored.spans.iter().rev().find(|event| {
             event.is_event
-                && event.text(names::EXCEPTION_TYPE).is_some_and(|name| name.ends_with(class))
+                && event.text(names::EXCEPTION_TYPE).is_some_and(is_named)
                 && self.is_below(event, span)
         })?;
         let message = event.text(names::EXCEPTION_MESSAGE)?;
