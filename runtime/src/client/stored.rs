@@ -14,6 +14,9 @@ use crate::{
     wire::frame::status,
 };
 
+/// The owner of the idempotency keys that are unique in the mesh.
+const UNIQUE_SCOPE: &str = "qmesh-unique";
+
 /// A [`Call`](crate::Call) that can be stored, and [made later](crate::durable::Activation::call) by any node.
 pub trait Storable: Send {
     /// The result of awaiting the call.
@@ -59,6 +62,16 @@ impl StoredCall {
     #[must_use]
     pub const fn codec(&self) -> Codec {
         codec(self.0.is_protobuf)
+    }
+
+    /// Gives the call an idempotency key that is unique in the mesh, unless it has its own. That key belongs to no
+    /// entity, so a receiver also recognizes a repeat that another entity makes.
+    pub fn set_unique_key(&mut self, key: &str) {
+        let metadata = &mut self.0.metadata;
+        if !metadata.contains_key(Metadata::IDEMPOTENCY_KEY) {
+            metadata.insert(Metadata::IDEMPOTENCY_KEY.to_owned(), key.to_owned());
+            metadata.insert(Metadata::IDEMPOTENCY_SCOPE.to_owned(), UNIQUE_SCOPE.to_owned());
+        }
     }
 }
 

@@ -226,9 +226,13 @@ impl Operation<'_> {
 
     async fn send(self) -> Outcome {
         let id = self.read(|entry| ids::of_call(&self.execution.head, self.number, entry));
-        let (call, failures) = self.read(|it| (it.call.clone(), it.failures));
+        let (call, failures, has_key) = self.read(|it| (it.call.clone(), it.failures, !it.key.is_empty()));
         let activation = self.execution.activation.as_ref().expect("a replay test stores nothing");
-        let call = call.expect("an open call is in the journal");
+        let mut call = call.expect("an open call is in the journal");
+        if has_key {
+            // After a restore, a child with another id may make the same call.
+            call.set_unique_key(&id);
+        }
         activation.call(&call, &id, failures).await.map_or_else(Outcome::Failure, Outcome::Response)
     }
 

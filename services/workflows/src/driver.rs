@@ -18,7 +18,6 @@ use serde_json::Value;
 
 use crate::{
     execution::{End, Execution, mismatch},
-    fingerprint::Hash,
     flow::{Flow, branches::Function},
     reading::{self, Reading},
     stop::Stop,
@@ -57,6 +56,12 @@ impl Program {
             Box::pin(async move {
                 let at_first = flow.execution.head.ignored.unwrap_or(usize::MAX);
                 let read = reading::read(&input);
+                // The first input belongs to the run's identity anyway.
+                if let Ok((_, Reading { hash, .. })) = &read
+                    && flow.execution.head.info.restarts > 0
+                {
+                    flow.state.lineage.add(*hash);
+                }
                 let input = match read.and_then(|(input, it)| it.loss.check(at_first).map(|()| input)) {
                     Ok(input) => input,
                     Err(why) => {
@@ -131,8 +136,7 @@ impl Driver {
         inner.branches = 1;
         let (input, entries) = (inner.history.input.clone(), inner.history.journal.len());
         drop(inner);
-        let lineage = if execution.head.info.restarts == 0 { 0 } else { Hash::of_json(&input).0 };
-        self.work = Some((program.run)(Flow::new(Arc::clone(&execution), lineage), input));
+        self.work = Some((program.run)(Flow::new(Arc::clone(&execution)), input));
         loop {
             // Forks yield after a few branches. Only a future that is no operation could wake itself forever.
             for _ in 0..POLLS_MAX + entries {

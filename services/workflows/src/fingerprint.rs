@@ -41,11 +41,6 @@ pub(crate) fn of_input(input: &Value) -> u64 {
     xxh3_64(sorted.to_string().as_bytes())
 }
 
-/// The hash of a step's result or of a signal.
-pub(crate) fn of_encoded(value: &[u8]) -> u64 {
-    Codec::Exact.decode(value).map_or_else(|_unreadable| xxh3_64(value), |Hash(hash)| hash)
-}
-
 /// Whether the name of a type, without its parameters, has this ending. Serde itself does not tell a set from a list.
 pub(crate) fn is_named<T>(ending: &str) -> bool {
     type_name::<T>().split('<').next().is_some_and(|name| name.ends_with(ending))

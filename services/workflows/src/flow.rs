@@ -24,7 +24,7 @@ use self::state::BranchState;
 use crate::{
     execution::{Execution, mismatch},
     journal::{BranchId, Entry, Journal, Kind, Outcome},
-    operation::{Operation, Scope},
+    operation::{Decode, Operation, Scope},
     stop::Stop,
     value::{self, NAME_BYTES_MAX},
 };
@@ -48,9 +48,9 @@ pub struct Flow {
 }
 
 impl Flow {
-    pub(crate) fn new(execution: Arc<Execution>, lineage: u64) -> Self {
+    pub(crate) fn new(execution: Arc<Execution>) -> Self {
         let scope = Scope { cancelled: execution.cancelled.clone(), ..Scope::default() };
-        Self { execution, branch: None, scope, state: BranchState::new(lineage) }
+        Self { execution, branch: None, scope, state: BranchState::new(0) }
     }
 
     /// The id of the run.
@@ -214,8 +214,20 @@ impl Flow {
     /// Returns the outcome of an operation of this branch.
     async fn finish(&self, operation: Operation<'_>, work: BoxFuture<'_, Outcome>) -> Outcome {
         let outcome = operation.run(work).await;
-        self.state.observe(operation.read(|entry| entry.kind), &outcome);
+        self.state.observe(&outcome);
         outcome
+    }
+
+    /// Like [`finish`](Self::finish), for a step or a signal, whose value becomes part of the lineage.
+    async fn finish_with_value<T>(
+        &self,
+        operation: Operation<'_>,
+        work: BoxFuture<'_, Outcome>,
+        decode: Decode<T>,
+    ) -> Result<T, Stop> {
+        let (value, hash) = operation.result(self.finish(operation, work).await, decode).await?;
+        self.state.lineage.add(hash);
+        Ok(value)
     }
 
     /// Ends the branch, unless its journal goes on or the run is blocked.

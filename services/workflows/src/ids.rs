@@ -9,9 +9,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::{
     contract::Parent,
-    fingerprint::{self, mix},
+    fingerprint::mix,
     head::Head,
-    journal::{Entry, Journal, Kind, Outcome},
+    journal::{Entry, Journal, Kind},
 };
 
 /// Starts the idempotency keys that are unique by construction. A run honours them even after its id is reused.
@@ -43,13 +43,6 @@ impl Lineage {
         if !matches!(entry.kind, Kind::Clock | Kind::Mark | Kind::Patch) {
             self.add(xxh3_64(entry.name.as_bytes()));
         }
-    }
-
-    pub(crate) fn add_outcome(&self, kind: Kind, outcome: &Outcome) {
-        self.add(match (kind, outcome) {
-            (Kind::Step | Kind::Signal, Outcome::Value(value)) => fingerprint::of_encoded(value),
-            _ => outcome.error().is_some().into(),
-        });
     }
 }
 

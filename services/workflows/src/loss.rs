@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::Deserialize;
 
 use crate::{fingerprint::Hash, value};
 
@@ -74,13 +74,6 @@ impl Loss {
             field => Err(format!("the value of `{field}` would be lost")),
         }
     }
-}
-
-/// Reads the result of a step.
-pub(crate) fn decode<T: Serialize + DeserializeOwned>(stored: &[u8]) -> Result<(T, Loss), String> {
-    let value = value::decode(stored)?;
-    let loss = Loss::between(stored, &value::encode(&value)?);
-    Ok((value, loss))
 }
 
 fn scalars(encoded: &[u8]) -> Option<Scalars> {

@@ -18,6 +18,7 @@ use crate::{
     journal::{Entry, Kind, Outcome},
     loss::Loss,
     order::Rank,
+    reading::Reading,
     stop::{Stop, shortened},
     waits::Expected,
 };
@@ -39,7 +40,7 @@ pub(crate) struct Scope {
 }
 
 /// Decodes a stored result, and tells what its type drops.
-pub(crate) type Decode<T> = fn(&[u8]) -> Result<(T, Loss), String>;
+pub(crate) type Decode<T> = fn(&[u8]) -> Result<(T, Reading), String>;
 
 /// Why a wait has ended.
 pub(crate) enum Resumed {
@@ -143,12 +144,14 @@ impl Operation<'_> {
         inner.last = Some(self.number);
     }
 
-    /// Decodes the outcome of a step, signal or child.
-    pub(crate) async fn result<T>(self, outcome: Outcome, decode: Decode<T>) -> Result<T, Stop> {
+    /// Decodes the outcome of a step, signal or child, and returns the value with its hash.
+    pub(crate) async fn result<T>(self, outcome: Outcome, decode: Decode<T>) -> Result<(T, u64), Stop> {
         let why = match outcome {
             Outcome::Stopped(stop) => return Err(stop),
             Outcome::Value(bytes) => {
-                match decode(&bytes).and_then(|(value, loss)| self.check_loss(&loss).map(|()| value)) {
+                match decode(&bytes)
+                    .and_then(|(value, it)| self.check_loss(&it.loss).map(|()| (value, it.hash)))
+                {
                     Ok(value) => return Ok(value),
                     Err(why) => why,
                 }

@@ -2,9 +2,12 @@
 //!
 //! Inputs, signals and the outputs of children need not implement `Serialize`, so they cannot be encoded again.
 
-use serde::de::{
-    DeserializeOwned, DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor,
-    value::MapAccessDeserializer,
+use serde::{
+    Serialize,
+    de::{
+        DeserializeOwned, DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, SeqAccess,
+        Visitor, value::MapAccessDeserializer,
+    },
 };
 use serde_json::{Error, Value};
 use xxhash_rust::xxh3::xxh3_64;
@@ -12,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     fingerprint::{Hash, field, is_named, mix},
     loss::Loss,
-    value,
+    typed_hash, value,
 };
 
 #[derive(Debug, Default)]
@@ -69,8 +72,15 @@ pub(crate) fn read<T: DeserializeOwned>(json: &Value) -> Result<(T, Reading), St
 }
 
 /// Reads the stored form of a signal, or of the output of a child.
-pub(crate) fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<(T, Loss), String> {
-    read(&value::decode(encoded)?).map(|(value, reading)| (value, reading.loss))
+pub(crate) fn decode<T: DeserializeOwned>(encoded: &[u8]) -> Result<(T, Reading), String> {
+    read(&value::decode(encoded)?)
+}
+
+/// Reads the result of a step, which can be encoded again.
+pub(crate) fn decode_result<T: Serialize + DeserializeOwned>(stored: &[u8]) -> Result<(T, Reading), String> {
+    let value = value::decode(stored)?;
+    let (hash, loss) = (typed_hash::of_value(&value)?, Loss::between(stored, &value::encode(&value)?));
+    Ok((value, Reading { hash, loss }))
 }
 
 /// The hash of a value whose type is unknown.

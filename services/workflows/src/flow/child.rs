@@ -132,7 +132,8 @@ impl<'a, O: DeserializeOwned + 'a> IntoFuture for Child<'a, O> {
                 flow.child_start(workflow, &id, &input, operation.id()).map(|start| (id, start))
             };
             let child = operation.child(&flow.scope, is_derived.then_some(&fallback));
-            operation.result(flow.finish(operation, child.boxed()).await, reading::decode).await
+            let outcome = flow.finish(operation, child.boxed()).await;
+            operation.result(outcome, reading::decode).await.map(|(output, _hash)| output)
         })
     }
 }

@@ -82,7 +82,7 @@ impl Flow {
         let result = decided.map_or(Ok(None), |result| result.map(|()| first));
         let outcome = result.clone().map_or_else(Outcome::Stopped, |_| Outcome::Done);
         self.state.lineage.add(lineage);
-        self.state.observe(kind, &outcome);
+        self.state.observe(&outcome);
         if has_ended {
             self.execution.inner.lock().branches += 1;
             fork.turn().await;

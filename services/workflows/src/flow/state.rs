@@ -10,18 +10,14 @@ use std::{
     task::Poll,
 };
 
-use crate::{
-    ids::Lineage,
-    journal::{Kind, Outcome},
-    stop::Stop,
-};
+use crate::{ids::Lineage, journal::Outcome, stop::Stop};
 
 /// A branch that goes on after this many cancelled operations is dropped, since it may be a loop that ignores errors.
 const CANCELLED_OPERATIONS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct BranchState {
-    pub(super) lineage: Lineage,
+    pub(crate) lineage: Lineage,
     cancelled_operations: AtomicUsize,
     is_abandoned: AtomicBool,
 }
@@ -35,8 +31,8 @@ impl BranchState {
         })
     }
 
-    pub(super) fn observe(&self, kind: Kind, outcome: &Outcome) {
-        self.lineage.add_outcome(kind, outcome);
+    pub(super) fn observe(&self, outcome: &Outcome) {
+        self.lineage.add(outcome.error().is_some().into());
         self.cancelled_operations.fetch_add(outcome.is_cancelled().into(), Relaxed);
     }
 

@@ -12,8 +12,8 @@ use crate::{
     execution::UndoStep,
     journal::{Entry, Kind, Outcome},
     limit::Limit,
-    loss,
     operation::{Decode, Operation, Scope},
+    reading,
     stop::Stop,
     typed_hash, value,
 };
@@ -52,7 +52,7 @@ impl Flow {
             policy: Policy::DEFAULT,
             body: erase(body),
             arguments: Ok(0),
-            decode: loss::decode::<T>,
+            decode: reading::decode_result::<T>,
         }
     }
 
@@ -173,7 +173,7 @@ impl<'a, T: DeserializeOwned + 'a> IntoFuture for Step<'a, T> {
                 }
             };
             let step = async { operation.check_size(operation.step(&flow.scope, &policy, body).await).await };
-            operation.result(flow.finish(operation, step.boxed()).await, decode).await
+            flow.finish_with_value(operation, step.boxed(), decode).await
         })
     }
 }

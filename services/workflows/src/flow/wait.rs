@@ -98,7 +98,7 @@ impl<'a, T: DeserializeOwned + 'a> IntoFuture for Signal<'a, T> {
                     Outcome::Stopped(Stop::new(Cause::Timeout, why))
                 }
             });
-            operation.result(flow.finish(operation, waiting.boxed()).await, reading::decode).await
+            flow.finish_with_value(operation, waiting.boxed(), reading::decode).await
         })
     }
 }
