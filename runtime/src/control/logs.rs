@@ -16,9 +16,10 @@ pub(super) fn answer(node: &NodeInner, filter: &LogFilter, after: u64) -> Answer
     }
     #[cfg(feature = "tracing-layer")]
     if let Some(log) = &node.telemetry().log {
-        let shows_all = node.shows_all_causes();
+        // Most records are outside all services.
+        let shows_all = node.shows_records(None);
         let may_read =
-            |service: Option<&str>| if service.is_some() { node.shows_causes(service) } else { shows_all };
+            |service: Option<&str>| if service.is_some() { node.shows_records(service) } else { shows_all };
         return Answer::Logs(log.page(filter, after, &may_read));
     }
     Answer::Unknown("it keeps no logs, because its subscriber lacks qmesh's `TracingLayer`".to_owned())

@@ -51,7 +51,7 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Responds to a query about this node.
 pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
     let wait_max = query.wait_max();
-    let may_read = |service: Option<&str>| node.shows_causes(service);
+    let may_read = |service: Option<&str>| node.shows_records(service);
     match query.for_node(Some(node.name()), &full_name(node.name(), node.id())) {
         Query::Nodes => Answer::Nodes(node.node_infos()),
         Query::Services => Answer::Services(node.service_infos()),

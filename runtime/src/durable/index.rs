@@ -66,9 +66,11 @@ pub(super) async fn find(
     let found = table.find(&terms::of_value(index, value), after, limit).await;
     let found = found.map_err(|why| unavailable(service.read_failed(&why).detail()))?;
     if !found.coverages.iter().all(|coverage| terms::covers(coverage, index)) {
-        if let Some((key, why)) = status.report().unindexed.first_key_value() {
+        // The caller may not be allowed to know the keys of other entities.
+        if !status.report().unindexed.is_empty() {
             return Err(unavailable(format!(
-                "the backfill of the index {index:?} of {name} cannot end, because of the entity {key:?}: {why}; {}",
+                "the backfill of the index {index:?} of {name} cannot end, because of an entity that `qmesh doctor` \
+                 names; {}",
                 StoreReport::UNINDEXED_REMEDY
             )));
         }

@@ -34,9 +34,14 @@ impl NodeInner {
         self.config().trace_causes.unwrap_or_else(|| !is_internal() && !self.may_refuse_members(service))
     }
 
+    /// Like [`shows_causes`](Self::shows_causes), for spans and logs. Those outside all services, such as a consumer's,
+    /// may quote any of them.
+    pub(crate) fn shows_records(&self, service: Option<&str>) -> bool {
+        if service.is_some() { self.shows_causes(service) } else { self.shows_all_causes() }
+    }
+
     /// Whether every member may read what may quote any of the program's services, running or ended.
-    #[cfg(feature = "tracing-layer")]
-    pub(crate) fn shows_all_causes(&self) -> bool {
+    fn shows_all_causes(&self) -> bool {
         let is_open = |privacy: Privacy| privacy.is_internal || !privacy.has_rules;
         self.config().trace_causes.unwrap_or_else(|| {
             !self.may_refuse_members(None)

@@ -203,14 +203,14 @@ async def main():
     logging.warning("a buffered secret")
 
     logging.config.dictConfig({"version": 1, "handlers": {"new": {"class": "logging.StreamHandler"}}, "root": {"handlers": ["new"]}})
-    logging.warning("configured anew", extra={"shelf": 7, "request": ["secret"]})
+    logging.warning("configured anew", extra={"token": "secret", "request": ["secret"]})
     await qmesh.publish("logged", "")
     subprocess.run([os.environ["QMESH_BINARY"], "logs", "-o", "json"], check=True)
 asyncio.run(main())
 """
     logs = site.run("-c", script)
-    redacted = ["logger *** token=***", "the token is ***", "fields user=ada", "ValueError: wrong ***", "handler ***"]
-    for text in (*redacted, "only the first", "configured anew shelf=7"):
+    redacted = ["logger ***", "the token is ***", "fields user=ada", "ValueError: wrong ***", "handler ***"]
+    for text in (*redacted, "only the first", "configured anew"):
         assert logs.count(text) == 1, text
     assert "secret" not in logs and "dropped" not in logs
 

@@ -188,11 +188,8 @@ def _format(handler: logging.Handler, record: logging.LogRecord) -> _Output | No
     error = record.exc_info[1] if isinstance(record.exc_info, tuple) else None
     if not isinstance(message, str) or message not in line or stack not in line or (error is not None and not stack):
         return _Output(record.levelno, line, None, {}, is_rewritten=True)
-    fields = _fields(record)
-    is_standard = type(handler).format is logging.Handler.format and type(handler.formatter) in (logging.Formatter, type(None))
-    if not is_standard:
-        # The program's own formatter may have redacted the others.
-        fields = {name: value for name, value in fields.items() if value in line}
+    # What the program does not print may be secret.
+    fields = {name: value for name, value in _fields(record).items() if value in line}
     exception = None if error is None else _exception(error, stack)
     return _Output(record.levelno, message, exception, fields, is_rewritten=False)
 

@@ -50,7 +50,8 @@ async fn an_entity_with_too_many_values_is_named_until_it_is_repaired() {
         assert!(findings.iter().all(|finding| names_it(&format!("{finding:?}"))), "{findings:?}");
         for node in 0..2 {
             let error = mesh.client::<TaggedClient>(node).find("tag", 0).page(10).await.unwrap_err();
-            assert!(names_it(&error.to_string()), "{error}");
+            let error = error.to_string();
+            assert!(error.contains("change or delete") && !error.contains("crowded"), "{error}");
         }
         assert_eq!(crowded.tags().await, Ok(1025));
     }

@@ -61,10 +61,9 @@ pub(super) async fn run(
 pub(super) fn table(runs: &[Run]) -> Table {
     let has_attributes = runs.iter().any(|run| !run.info.attributes.is_empty());
     let has_untaken = runs.iter().any(|run| !run.info.untaken_signals.is_empty());
-    let mut headings = vec!["WORKFLOW", "ID", "STATUS", "STARTED", "VERSION"];
+    let mut headings = vec!["WORKFLOW", "ID", "STATUS", "STARTED", "VERSION", "DETAIL"];
     headings.extend(has_attributes.then_some("ATTRIBUTES"));
     headings.extend(has_untaken.then_some("UNTAKEN"));
-    headings.push("DETAIL");
     let mut table = Table::new(headings).droppable(&["VERSION", "STARTED", "ATTRIBUTES"]);
     for Run { workflow, id, info } in runs {
         let shade = match &*info.status {
@@ -78,6 +77,7 @@ pub(super) fn table(runs: &[Run]) -> Table {
             TableCell::new(escaped(&info.status), shade),
             TableCell::new(local_time::date_and_time(info.started_ms), Shade::Plain),
             TableCell::new(info.version.to_string(), Shade::Plain),
+            TableCell::new(escaped(&info.detail), Shade::Plain),
         ];
         if has_attributes {
             let pairs = Vec::from_iter(info.attributes.iter().map(|(name, value)| format!("{name}={value}")));
@@ -88,7 +88,6 @@ pub(super) fn table(runs: &[Run]) -> Table {
                 Vec::from_iter(info.untaken_signals.iter().map(|(name, count)| format!("{name} ({count})")));
             cells.push(TableCell::new(escaped(&counts.join(", ")), Shade::Warning));
         }
-        cells.push(TableCell::new(escaped(&info.detail), Shade::Plain));
         table.row(cells);
     }
     table
