@@ -280,6 +280,7 @@ impl Operation<'_> {
             None => None,
         };
         let isolation = scope.cancelled.run_until_cancelled(self.isolate()).await?;
+        self.confirm_start(&policy.limits);
         if uncancelled.is_none() {
             self.update(|entry| entry.unknown_since = Some(self.execution.now()));
             self.execution.inner.lock().unsent.insert(self.number);

@@ -134,6 +134,7 @@ impl Driver {
         let mut inner = execution.inner.lock();
         inner.history.journal.rewind();
         inner.branches = 1;
+        inner.declined_patches.clear();
         let (input, entries) = (inner.history.input.clone(), inner.history.journal.len());
         drop(inner);
         self.work = Some((program.run)(Flow::new(Arc::clone(&execution)), input));

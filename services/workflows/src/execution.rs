@@ -91,6 +91,8 @@ pub(crate) struct Inner {
     pub(crate) failing: BTreeSet<usize>,
     /// The operations whose attempt is recorded, but has not begun.
     pub(crate) unsent: BTreeSet<usize>,
+    /// The patches that the run has passed with the old code.
+    pub(crate) declined_patches: BTreeSet<String>,
     /// The operation that has last begun or ended.
     pub(crate) last: Option<usize>,
     pub(crate) running_attempts: usize,
@@ -256,7 +258,9 @@ impl Execution {
         if is_full && entry.kind != Kind::Mark {
             return Err(format!("{entry}: {}", self.journal_is_full(entry.branch)));
         }
-        Ok(journal.push(Entry { key: ids::new_key(&self.head, journal, &entry, lineage), ..entry }))
+        let key = ids::new_key(&self.head, journal, &entry, lineage);
+        let seen = if entry.branch.is_some() { journal.next_order } else { 0 };
+        Ok(journal.push(Entry { key, seen, ..entry }))
     }
 
     /// The factor on the limits of the journal.

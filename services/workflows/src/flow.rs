@@ -22,7 +22,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use self::state::BranchState;
 use crate::{
-    execution::{Execution, mismatch},
+    execution::{Execution, Inner, mismatch},
     journal::{BranchId, Entry, Journal, Kind, Outcome},
     operation::{Decode, Operation, Scope},
     stop::Stop,
@@ -131,14 +131,23 @@ impl Flow {
     /// Whether the run takes the new code at this place. That is so unless it has passed the place with the old code,
     /// so unlike [`version`](Self::version), this lets runs that have already started take a change.
     ///
+    /// Once it has been false, it stays so for this name until the run restarts, so one change can have several
+    /// places. To patch the later rounds of a loop, put the round into the name.
+    ///
     /// A run that has taken it needs a program of at least the current version, so raise that with the change.
     pub fn patched(&mut self, name: &str) -> bool {
         let is_patched = {
-            let journal = &self.execution.inner.lock().history.journal;
-            journal.ahead(self.branch).map_or_else(
-                || self.is_past(journal) && !self.execution.has_ended(journal, self.branch),
-                |next| journal[next].kind == Kind::Patch && journal[next].name == name,
-            )
+            let Inner { history, declined_patches, .. } = &mut *self.execution.inner.lock();
+            let journal = &history.journal;
+            let is_patched = match journal.ahead(self.branch) {
+                Some(next) => journal[next].kind == Kind::Patch && journal[next].name == name,
+                None if declined_patches.contains(name) => false,
+                None => self.is_past(journal) && !self.execution.has_ended(journal, self.branch),
+            };
+            if !is_patched {
+                declined_patches.insert(name.to_owned());
+            }
+            is_patched
         };
         if is_patched {
             self.enter(Entry { version: self.execution.settings.version, ..self.ended(Kind::Patch, name) });

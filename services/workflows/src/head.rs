@@ -101,7 +101,7 @@ impl Head {
         matches!(self.input, FirstInput::Format1(_))
     }
 
-    /// Only for a run without open operations.
+    /// Only for a run whose open operations have keys.
     pub(crate) fn convert_to_format_2(&mut self) {
         if let FirstInput::Format1(text) = &mut self.input {
             self.input = FirstInput::Format2 { text: std::mem::take(text), value: None };

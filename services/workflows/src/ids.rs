@@ -51,20 +51,31 @@ pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u6
     if head.is_format_1() || !matches!(entry.kind, Kind::Step | Kind::Call | Kind::Child | Kind::Undo) {
         return String::new();
     }
-    let (what, earlier) = match entry.arguments_hash() {
+    let (what, mut earlier) = match entry.arguments_hash() {
         0 => (lineage, 0),
+        // The journal of a resumed run may lack earlier steps like this one, and have later ones.
+        arguments if head.resumes > 0 && entry.fingerprint == 0 => (arguments, 0),
         arguments => (arguments, journal.count_like(entry)),
     };
     // A resumed run makes its calls anew. A step keeps its key unless its effect may have been undone.
     let round = if entry.fingerprint == 0 { head.compensated_resumes } else { head.resumes };
     let (Head { nonce, info, .. }, Entry { kind, name, .. }) = (head, entry);
-    let text = format!("{nonce} {} {round} {kind} {what} {earlier} {name}", info.restarts);
-    let mut key = format!("{:032x}", xxh3_128(text.as_bytes()));
-    // After a resumption, the journal may lack earlier entries like this one, and have later ones.
-    while head.rejected_keys.contains(&key) || journal.with_key(&key).is_some() {
-        key = format!("{:032x}", xxh3_128(key.as_bytes()));
+    let digest = |text: &str| format!("{:032x}", xxh3_128(text.as_bytes()));
+    loop {
+        let mut key = digest(&format!("{nonce} {} {round} {kind} {what} {earlier} {name}", info.restarts));
+        while head.rejected_keys.contains(&key) {
+            key = digest(&key);
+        }
+        if journal.with_key(&key).is_none() {
+            return key;
+        }
+        earlier += 1;
     }
-    key
+}
+
+/// Whether the id of a step comes from the number that it had in a run of format 1.
+pub(crate) fn is_numbered(step: &Entry) -> bool {
+    step.key.is_empty() || step.key.contains('-')
 }
 
 /// The id of an operation, which no other operation of any run has.
@@ -99,7 +110,11 @@ pub(crate) fn nonce(unix_ms: u64, random: u64) -> String {
 
 /// The nonce of a child of this workflow. `input` is the fingerprint of its input.
 pub(crate) fn child_nonce(parent: &Parent, workflow: &str, input: u64) -> String {
-    let time = parent.operation.get(..NONCE_TIME_DIGITS).and_then(|it| u64::from_str_radix(it, 16).ok());
+    let hexadecimal =
+        |digits: Option<&str>| digits.and_then(|it| u64::from_str_radix(it, 16).ok()).unwrap_or(0);
+    let time = hexadecimal(parent.operation.get(..NONCE_TIME_DIGITS));
+    // The child of a resumed parent has to follow the one that it replaces, so that its own children do too.
+    let resumes = hexadecimal(parent.operation.split_once('r').and_then(|(_, rest)| rest.split('-').next()));
     let origin = format!("{} {} {workflow}", parent.workflow, parent.operation);
-    nonce(time.unwrap_or(0), xxh3_64_with_seed(origin.as_bytes(), input))
+    nonce(time.saturating_add(resumes), xxh3_64_with_seed(origin.as_bytes(), input))
 }

@@ -84,6 +84,11 @@ impl Inbox {
         self.insert(number, message);
     }
 
+    /// Takes a signal that was put back. Returns `false` if it is gone.
+    pub(crate) fn reclaim(&mut self, entry: &Entry) -> bool {
+        entry.message.and_then(|number| self.take(&Source::Signal(entry.name.clone()), number)).is_some()
+    }
+
     pub(crate) fn has(&self, source: &Source) -> bool {
         self.oldest(source).is_some()
     }
@@ -102,6 +107,11 @@ impl Inbox {
         while let Some((number, _)) = self.oldest(source) {
             self.take(source, number);
         }
+    }
+
+    /// Oldest first within each source.
+    pub(crate) fn into_messages(self) -> impl Iterator<Item = Message> {
+        self.messages.into_values()
     }
 
     /// The name of each waiting signal.

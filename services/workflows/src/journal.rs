@@ -40,7 +40,7 @@ pub(crate) struct Journal {
     similar: BTreeMap<u64, usize>,
     undos: BTreeSet<usize>,
     /// The order of the next outcome.
-    next_order: u32,
+    pub(crate) next_order: u32,
     /// The highest version of a program that has recorded a patch.
     pub(crate) patch_version: u32,
     pub(crate) bytes: usize,
@@ -83,7 +83,8 @@ impl Journal {
         if entry.arguments_hash() != 0 {
             *self.similar.entry(likeness(&entry)).or_default() += 1;
         }
-        self.next_order = self.next_order.max(entry.order.map_or(0, |order| order.saturating_add(1)));
+        let outcomes = entry.order.map_or(entry.seen, |order| order.saturating_add(1));
+        self.next_order = self.next_order.max(outcomes);
         self.bytes += entry.bytes();
         self.entries.push(entry);
     }

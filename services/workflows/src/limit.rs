@@ -58,7 +58,8 @@ impl Limit {
         self
     }
 
-    /// Lets `count` attempts start in each `period`, evenly spaced.
+    /// Lets `count` attempts start in each `period`, evenly spaced. Attempts that have then waited for another limit
+    /// may start together, at most those of one second.
     ///
     /// # Panics
     /// If `count` is 0.
@@ -116,6 +117,15 @@ impl Operation<'_> {
             self.update(|entry| entry.tickets.iter_mut().for_each(|it| it.is_granted |= it.id == id));
         }
         true
+    }
+
+    /// Tells the limiters of rates that the attempt begins.
+    pub(crate) fn confirm_start(self, limits: &[Limit]) {
+        for limiter in limits.iter().filter(|it| it.bounds.interval_us.is_some()).map(Limit::key) {
+            let held = self.read(|entry| entry.tickets.iter().find(|it| it.limiter == limiter).cloned());
+            let mut inner = self.execution.inner.lock();
+            inner.exchanges.entry(limiter).or_default().started.extend(held.map(|it| it.id));
+        }
     }
 
     fn request(self, limiter: String, limit: &Limit) -> Ticket {

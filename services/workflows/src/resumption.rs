@@ -3,15 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    head::Head,
+    ids,
     journal::{BranchId, Entry, Journal, Kind, Outcome},
     stop::Cause,
 };
 
 /// The result of a cut.
+#[derive(Default)]
 pub(crate) struct Resumption {
     pub(crate) journal: Journal,
     /// The signals that the removed operations had taken.
     pub(crate) signals: Vec<Entry>,
+    /// The signals that were put back by a fork that runs again. Their operations keep them.
+    pub(crate) reclaimed_signals: Vec<Entry>,
+    /// The signals that the remaining operations have taken in branches that lost.
+    pub(crate) untaken_signals: Vec<String>,
     /// The keys of the removed steps that have failed permanently. The other system may repeat that error for them.
     pub(crate) rejected_keys: Vec<String>,
     /// Whether a removed compensation has run.
@@ -28,7 +35,7 @@ struct Cut<'a> {
 }
 
 /// `from` is the name or the number of an operation. Without it, the run continues at the operations that have failed.
-pub(crate) fn cut(journal: &Journal, from: Option<&str>) -> Result<Resumption, String> {
+pub(crate) fn cut(head: &Head, journal: &Journal, from: Option<&str>) -> Result<Resumption, String> {
     let mut branches = BTreeMap::<_, Vec<_>>::new();
     for number in 0..journal.len() {
         branches.entry(journal[number].branch).or_default().push(number);
@@ -36,11 +43,15 @@ pub(crate) fn cut(journal: &Journal, from: Option<&str>) -> Result<Resumption, S
     let mut cut = Cut { journal, branches, removed: BTreeSet::new(), reopened: BTreeSet::new() };
     let from = from.map(|from| find(journal, from)).transpose()?;
     match from {
-        Some(from) => cut.remove_with_later(from),
-        None => cut.remove_failure(None),
+        Some(from) => {
+            cut.remove_with_later(from);
+            cut.remove_dependents(from)?;
+        }
+        None => cut.remove_failure(None, 0),
     }
-    cut.check()?;
-    cut.apply(from)
+    cut.check_compensations()?;
+    cut.check_children()?;
+    cut.apply(head, from)
 }
 
 fn find(journal: &Journal, from: &str) -> Result<usize, String> {
@@ -81,13 +92,43 @@ impl Cut<'_> {
         }
     }
 
-    /// Removes the operation at which a branch has failed or was cancelled, if it has.
-    fn remove_failure(&mut self, branch: BranchId) {
+    /// The order of the first outcome of an operation, or within a fork.
+    fn first_order(&self, number: usize) -> Option<u32> {
+        let inner = self.branches_of(number).into_iter().flat_map(|branch| self.entries(branch));
+        inner.filter_map(|it| self.first_order(it)).chain(self.journal[number].order).min()
+    }
+
+    /// Removes the operations that have begun after a removed outcome, since branches may share state.
+    fn remove_dependents(&mut self, from: usize) -> Result<(), String> {
+        let journal = self.journal;
+        let Some((outermost, _)) = journal.forks_around(from).last() else { return Ok(()) };
+        if journal.lacks_order() {
+            return Err(format!(
+                "it has not recorded the order of its branches; resume from {} (number {outermost}) or earlier",
+                journal[outermost]
+            ));
+        }
+        let mut later = self.entries(journal[from].branch).into_iter().filter(|it| *it >= from);
+        let Some(order) = later.find_map(|it| self.first_order(it)) else { return Ok(()) };
+        for number in (0..journal.len()).filter(|number| journal[*number].seen > order) {
+            if !self.is_removed(number) {
+                self.remove_with_later(number);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the operation at which a branch was cancelled or has failed. The branch has tolerated a failure whose
+    /// order is below `since`.
+    fn remove_failure(&mut self, branch: BranchId, since: u32) {
         let journal = self.journal;
         let awaited = Vec::from_iter(self.entries(branch).into_iter().filter(|it| journal[*it].is_awaited()));
         let outcome = |number: &&usize| journal[**number].outcome.as_ref();
         let cancelled = awaited.iter().find(|it| outcome(it).is_some_and(Outcome::is_cancelled));
-        let failed = awaited.last().filter(|it| outcome(it).is_none_or(|it| it.error().is_some()));
+        let failed = awaited.last().filter(|it| {
+            outcome(it).is_none_or(|it| it.error().is_some())
+                && journal[**it].order.is_none_or(|order| order >= since)
+        });
         match cancelled.or(failed) {
             Some(&fork) if matches!(journal[fork].kind, Kind::All | Kind::Race) => self.reopen(fork, None),
             Some(&number) => self.remove_from(branch, number),
@@ -97,11 +138,29 @@ impl Cut<'_> {
 
     /// Lets a fork's branches continue. The one that is `cut` already stays as it is.
     fn reopen(&mut self, fork: usize, cut: BranchId) {
-        self.reopened.insert(fork);
-        self.remove_from(self.journal[fork].branch, fork + 1);
-        for branch in self.branches_of(fork).into_iter().filter(|branch| *branch != cut) {
-            self.remove_failure(branch);
+        if !self.reopened.insert(fork) {
+            return;
         }
+        let journal = self.journal;
+        self.remove_from(journal[fork].branch, fork + 1);
+        let failed_branch = journal[fork].first.filter(|_| self.has_failed(fork)).map(|index| (fork, index));
+        let failed_at = failed_branch
+            .and_then(|branch| self.entries(Some(branch)).into_iter().rev().find_map(|it| journal[it].order));
+        for branch in self.branches_of(fork).into_iter().filter(|branch| *branch != cut) {
+            self.remove_failure(branch, failed_at.unwrap_or(u32::MAX));
+        }
+    }
+
+    fn has_failed(&self, fork: usize) -> bool {
+        self.journal[fork].outcome.as_ref().is_some_and(|it| it.error().is_some())
+    }
+
+    /// Whether an entry is in the loser of a race, or in a fork that has failed, and the function goes on knowing that.
+    fn stays_abandoned(&self, number: usize) -> bool {
+        self.journal.forks_around(number).any(|(fork, index)| {
+            let has_lost = self.journal[fork].first.is_some_and(|first| first != index);
+            (self.has_failed(fork) || has_lost) && !self.reopened.contains(&fork) && !self.is_removed(fork)
+        })
     }
 
     fn is_removed(&self, number: usize) -> bool {
@@ -110,17 +169,11 @@ impl Cut<'_> {
     }
 
     /// Fails if the run would rely on an effect that a compensation has undone.
-    fn check(&self) -> Result<(), String> {
+    fn check_compensations(&self) -> Result<(), String> {
         let journal = self.journal;
         for number in (0..journal.len()).filter(|number| journal[*number].kind == Kind::Undo) {
             let undo = &journal[number];
-            // The function knows that the loser of a race, or a group that has failed, is compensated.
-            let is_expected = journal.forks_around(number).any(|(fork, index)| {
-                let has_failed = journal[fork].outcome.as_ref().is_some_and(|it| it.error().is_some());
-                let has_lost = journal[fork].first.is_some_and(|first| first != index);
-                (has_failed || has_lost) && !self.reopened.contains(&fork) && !self.is_removed(fork)
-            });
-            if is_expected {
+            if self.stays_abandoned(number) {
                 continue;
             }
             let earlier = self.branches[&undo.branch].iter().rev().filter(|earlier| **earlier < number);
@@ -142,34 +195,92 @@ impl Cut<'_> {
         Ok(())
     }
 
-    fn apply(self, from: Option<usize>) -> Result<Resumption, String> {
-        let (mut journal, mut numbers) = (Journal::default(), BTreeMap::new());
-        let (mut signals, mut rejected_keys, mut is_compensated) = (Vec::new(), Vec::new(), false);
-        for number in 0..self.journal.len() {
-            let mut entry = self.journal[number].clone();
+    /// Fails if a child would have to complete again under an id that the code has chosen.
+    fn check_children(&self) -> Result<(), String> {
+        for number in (0..self.journal.len()).filter(|number| self.is_removed(*number)) {
+            let entry = &self.journal[number];
+            if let (Some(child), Some(Outcome::Value(_))) = (&entry.child, &entry.outcome)
+                && child.has_own_id
+            {
+                return Err(format!(
+                    "{entry} (number {number}) has completed with the id {:?}, which cannot run again; resume from a \
+                     later operation, or start a new run",
+                    child.id
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// A removed step of format 1 that may have had its effect, as an open entry that keeps its id.
+    fn numbered_step(&self, head: &Head, number: usize) -> Result<Option<Entry>, String> {
+        let entry = &self.journal[number];
+        if entry.kind != Kind::Step || !ids::is_numbered(entry) || is_rejected(entry) {
+            return Ok(None);
+        }
+        let earlier = self.branches[&entry.branch].iter().take_while(|it| **it < number).last();
+        let follows_kept =
+            earlier.or(entry.branch.as_ref().map(|(fork, _)| fork)).is_none_or(|it| !self.is_removed(*it));
+        if follows_kept {
+            let Entry { branch, started, content, .. } = *entry;
+            let key = ids::of_operation(head, number, entry);
+            return Ok(Some(Entry { key, branch, started, content, ..Entry::new(Kind::Step, &entry.name) }));
+        }
+        if entry.outcome.as_ref().is_some_and(Outcome::is_cancelled) {
+            return Ok(None);
+        }
+        Err(format!(
+            "it has begun in format 1, so {entry} (number {number}) would get another id; resume from that step or later"
+        ))
+    }
+
+    fn apply(self, head: &Head, from: Option<usize>) -> Result<Resumption, String> {
+        let (old, mut numbers) = (self.journal, BTreeMap::new());
+        let is_compensated = (0..old.len()).any(|it| old[it].kind == Kind::Undo && self.is_removed(it));
+        let mut resumption = Resumption { is_compensated, ..Resumption::default() };
+        for number in 0..old.len() {
+            let mut entry = old[number].clone();
             if self.is_removed(number) {
-                match (entry.kind, &entry.outcome) {
-                    (Kind::Undo, _) => is_compensated = true,
-                    // To resume from a signal is to wait for another one.
-                    (Kind::Signal, _) if from == Some(number) => {}
-                    (Kind::Signal, Some(Outcome::Value(_))) if !(entry.puts_back && entry.is_released) => {
-                        signals.push(entry)
-                    }
-                    (Kind::Step, Some(Outcome::Stopped(stop))) if stop.cause == Cause::Permanent => {
-                        rejected_keys.extend(Some(entry.key).filter(|key| !key.is_empty()));
-                    }
-                    _ => {}
-                }
-                continue;
+                resumption.release(entry, from == Some(number));
+                let open = if is_compensated { None } else { self.numbered_step(head, number)? };
+                let Some(open) = open else { continue };
+                entry = open;
             }
             if self.reopened.contains(&number) {
                 (entry.outcome, entry.ended, entry.first, entry.order) = Default::default();
             }
+            if entry.is_released && !self.stays_abandoned(number) {
+                entry.is_released = false;
+                resumption.reclaimed_signals.extend(entry.puts_back.then(|| entry.clone()));
+            } else if entry.is_released && !entry.puts_back {
+                resumption.untaken_signals.push(entry.name.clone());
+            }
             if let Some((fork, _)) = &mut entry.branch {
                 *fork = *numbers.get(&*fork).ok_or("the journal is damaged")?;
             }
-            numbers.insert(number, journal.push(entry));
+            numbers.insert(number, resumption.journal.push(entry));
         }
-        Ok(Resumption { journal, signals, rejected_keys, is_compensated })
+        Ok(resumption)
     }
+}
+
+impl Resumption {
+    /// Notes what a removed entry leaves behind.
+    fn release(&mut self, entry: Entry, is_named: bool) {
+        match (entry.kind, &entry.outcome) {
+            // To resume from a signal is to wait for another one.
+            (Kind::Signal, _) if is_named => {}
+            (Kind::Signal, Some(Outcome::Value(_))) if !(entry.puts_back && entry.is_released) => {
+                self.signals.push(entry);
+            }
+            (Kind::Step, _) if is_rejected(&entry) && !ids::is_numbered(&entry) => {
+                self.rejected_keys.push(entry.key);
+            }
+            _ => {}
+        }
+    }
+}
+
+fn is_rejected(step: &Entry) -> bool {
+    matches!(&step.outcome, Some(Outcome::Stopped(stop)) if stop.cause == Cause::Permanent)
 }

@@ -18,6 +18,8 @@ pub struct Exchange {
     /// As of the latest request.
     pub(crate) bounds: Option<Bounds>,
     pub(crate) requested: Vec<String>,
+    /// The tickets of a rate whose attempts begin.
+    pub(crate) started: Vec<String>,
     pub(crate) returned: Vec<String>,
 }
 
@@ -34,10 +36,11 @@ pub(crate) struct Ticket {
 
 /// Appends later exchanges to earlier ones.
 pub(crate) fn merge(earlier: &mut Exchanges, later: Exchanges) {
-    for (limiter, Exchange { bounds, requested, returned }) in later {
+    for (limiter, Exchange { bounds, requested, started, returned }) in later {
         let exchange = earlier.entry(limiter).or_default();
         exchange.bounds = bounds.or(exchange.bounds);
         exchange.requested.extend(requested);
+        exchange.started.extend(started);
         exchange.returned.extend(returned);
     }
 }

@@ -3,7 +3,7 @@
 use qmesh::{Code, Context, Metadata, Receiver, Status, identity::Role};
 use serde_json::Value;
 
-use super::{RunState, Shared};
+use super::{RunState, Shared, starts::Inherited};
 use crate::{
     contract::{Parent, RunInfo, RunStatus, Runs},
     head::Head,
@@ -14,7 +14,7 @@ use crate::{
 
 impl Runs for RunState {
     async fn start(&mut self, cx: &Context, input: Option<Value>) -> Result<RunInfo, Status> {
-        let result = self.begin(cx, input.unwrap_or_default(), None, None);
+        let result = self.begin(cx, input.unwrap_or_default(), None, Inherited::default());
         self.respond_for_id(cx, result)
     }
 

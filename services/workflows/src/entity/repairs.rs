@@ -129,8 +129,20 @@ impl RunState {
         }
         let rows = cx.rows().await.map_err(|failure| Status::new(Code::Unavailable, failure.detail()))?;
         let mut history = History::read(&head, &rows).map_err(|why| Status::new(Code::DataLoss, why))?;
-        let Resumption { journal, signals, rejected_keys, is_compensated } =
-            resumption::cut(&history.journal, from).map_err(refusal)?;
+        let Resumption {
+            journal,
+            signals,
+            reclaimed_signals,
+            untaken_signals,
+            rejected_keys,
+            is_compensated,
+        } = resumption::cut(&head, &history.journal, from).map_err(refusal)?;
+        signals.iter().for_each(|signal| history.inbox.put_back(signal));
+        if let Some(taken) = reclaimed_signals.iter().find(|signal| !history.inbox.reclaim(signal)) {
+            return Err(refusal(format!(
+                "{taken} was put back and taken again; resume from its fork or earlier"
+            )));
+        }
         head.rejected_keys.extend(rejected_keys);
         head.resumes = head.resumes.saturating_add(1);
         if is_compensated || head.rejected_keys.len() > REJECTED_KEYS_MAX {
@@ -141,10 +153,10 @@ impl RunState {
         (journal.len()..head.entries).for_each(|number| cx.delete_row(&journal::row(number)));
         history.journal = journal;
         history.journal.take_changed_rows().for_each(|(id, row)| cx.put_row(&id, &row));
-        signals.iter().for_each(|signal| history.inbox.put_back(signal));
         write_messages(cx, &mut head, std::mem::take(&mut history.inbox.changes));
         head.convert_to_format_2();
         head.reopen(history.journal.len(), value::unix_ms(cx.node_ref().now()));
+        untaken_signals.iter().for_each(|name| head.info.add_untaken(name));
         self.run = Some(head);
         self.launch(cx, history);
         Ok(())

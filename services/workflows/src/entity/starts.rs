@@ -1,7 +1,8 @@
 //! Starts runs, and decides whether a start repeats an earlier one.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
+use bytes::Bytes;
 use qmesh::{Code, Context, Status, trace::TraceParent};
 use serde_json::Value;
 
@@ -11,7 +12,7 @@ use crate::{
     fingerprint,
     head::{FirstInput, Head, History, INPUT_ROW},
     ids,
-    inbox::Message,
+    inbox::{Message, Source},
     instances, limit,
     metrics::Counters,
     reading::Reading,
@@ -19,14 +20,22 @@ use crate::{
     value::{self, VALUE_BYTES_MAX},
 };
 
+/// What a new run has before its function starts.
+#[derive(Default)]
+pub(super) struct Inherited {
+    signals: Vec<Message>,
+    /// The report of the ended run that it replaces, which would otherwise vanish.
+    untaken_signals: BTreeMap<String, u32>,
+}
+
 impl RunState {
-    /// Starts a run, unless it exists. It finds `signal` waiting.
+    /// Starts a run, unless it exists.
     pub(super) fn begin(
         &mut self,
         cx: &Context,
         input: Value,
         parent: Option<Parent>,
-        signal: Option<Message>,
+        inherited: Inherited,
     ) -> Result<(), Status> {
         let (Shared { settings, .. }, node) = (cx.dependency(), cx.node_ref());
         value::check_json(&input, VALUE_BYTES_MAX).map_err(|why| invalid("the input", &why))?;
@@ -45,7 +54,13 @@ impl RunState {
         let (Reading { hash, loss }, now) = (reading?, value::unix_ms(node.now()));
         let mut history = History { input, ..History::default() };
         self.run = Some(Head {
-            info: RunInfo { version: settings.version, started_ms: now, since_ms: now, ..RunInfo::default() },
+            info: RunInfo {
+                version: settings.version,
+                started_ms: now,
+                since_ms: now,
+                untaken_signals: inherited.untaken_signals,
+                ..RunInfo::default()
+            },
             nonce: match &parent {
                 Some(parent) => ids::child_nonce(parent, cx.service(), hash),
                 None => ids::nonce(now, node.random()),
@@ -56,13 +71,13 @@ impl RunState {
                 FirstInput::Format2 { text, value: Some(hash) }
             },
             ignored: Some(loss.count),
-            messages: signal.is_some().into(),
+            messages: inherited.signals.len(),
             parent,
             trace: TraceParent::resumable().headers().map(|(name, value)| (name.to_owned(), value)).collect(),
             ..Head::default()
         });
         cx.put_row(INPUT_ROW, &value::encode_own(&history.input));
-        if let Some(signal) = signal {
+        for signal in inherited.signals {
             let row = value::encode_own(&signal);
             cx.put_row(&history.inbox.push(signal), &row);
         }
@@ -88,7 +103,7 @@ impl RunState {
                 report_to_parent(cx, head);
             }
         }
-        self.begin(cx, input, Some(parent), None)
+        self.begin(cx, input, Some(parent), Inherited::default())
     }
 
     pub(super) async fn signal_or_begin(
@@ -103,24 +118,48 @@ impl RunState {
             return self.add_signal(cx, name, value);
         }
         let signal = signal_message(cx, name, value)?;
-        if self.run.is_some() {
-            self.make_room(cx, &input).await?;
+        let mut inherited = Inherited::default();
+        if let Some(head) = self.run.clone() {
+            let rows = self.make_room(cx, &input).await?;
+            inherited = Inherited::of(head, &rows, &signal.source);
         }
-        self.begin(cx, input, None, Some(signal))
+        inherited.signals.push(signal);
+        self.begin(cx, input, None, inherited)
     }
 
     fn ended(&self) -> Option<&Head> {
         self.run.as_ref().filter(|head| head.info.status.has_ended())
     }
 
-    /// Deletes the run, which has ended, if `input` can start another.
-    async fn make_room(&mut self, cx: &Context, input: &Value) -> Result<(), Status> {
+    /// Deletes the run, which has ended, if `input` can start another. Returns its rows.
+    async fn make_room(&mut self, cx: &Context, input: &Value) -> Result<BTreeMap<String, Bytes>, Status> {
         value::check_json(input, VALUE_BYTES_MAX).map_err(|why| invalid("the input", &why))?;
         read_input(cx, input)?;
         let rows = cx.rows().await.map_err(|failure| Status::new(Code::Unavailable, failure.detail()))?;
         rows.keys().for_each(|id| cx.delete_row(id));
         self.run = None;
-        Ok(())
+        Ok(rows)
+    }
+}
+
+impl Inherited {
+    /// Takes over the signals of one source that have come too late for a completed run. The others stay reported.
+    fn of(head: Head, rows: &BTreeMap<String, Bytes>, source: &Source) -> Self {
+        let mut signals = Vec::new();
+        if head.info.status == RunStatus::Completed
+            && let Ok(History { inbox, .. }) = History::read(&head, rows)
+            && !inbox.is_full()
+        {
+            signals = inbox.into_messages().filter(|message| message.source == *source).collect();
+        }
+        let mut untaken_signals = head.info.untaken_signals;
+        if let Source::Signal(name) = source
+            && let Some(count) = untaken_signals.get_mut(name)
+        {
+            *count = count.saturating_sub(signals.len().try_into().unwrap_or(u32::MAX));
+        }
+        untaken_signals.retain(|_, count| *count > 0);
+        Self { signals, untaken_signals }
     }
 }
 

@@ -26,6 +26,7 @@ impl Inner {
             }
             if entry.puts_back {
                 inbox.put_back(entry);
+                self.waits.wake_for(&Source::Signal(entry.name.clone()));
             } else if is_last && abandoned.winner.is_some() {
                 self.untaken_signals.push(entry.name.clone());
             } else {

@@ -62,6 +62,7 @@ impl Flow {
         is_tuple: bool,
     ) -> Result<Entry, String> {
         let fingerprint = fingerprint::of_child(workflow, id.as_deref(), input, is_tuple);
+        let has_own_id = id.is_some();
         let (id, mut entry) = (
             id.unwrap_or_else(|| self.child_id(name)),
             Entry { fingerprint, ..Entry::new(Kind::Child, name) },
@@ -73,7 +74,7 @@ impl Flow {
         };
         entry.call = Some(self.child_start(workflow, &id, input, operation)?.into());
         Ok(Entry {
-            child: Some(ChildRun { workflow: workflow.to_owned(), id, is_cancelled: false }),
+            child: Some(ChildRun { workflow: workflow.to_owned(), id, is_cancelled: false, has_own_id }),
             ..entry
         })
     }

@@ -83,6 +83,9 @@ pub(crate) struct Entry {
     /// The place of its outcome among those of all branches.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) order: Option<u32>,
+    /// How many of those outcomes had come when it began in a branch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) seen: u32,
     /// How many scalars of the result its type has ignored at first. A replay must not ignore more.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) ignored: Option<usize>,
@@ -135,6 +138,9 @@ pub(crate) struct ChildRun {
     pub(crate) workflow: String,
     pub(crate) id: String,
     pub(crate) is_cancelled: bool,
+    /// Whether the code has chosen the id.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) has_own_id: bool,
 }
 
 // === impl Entry, Outcome, Kind ===

@@ -147,6 +147,24 @@ fn a_patch_applies_to_the_runs_that_have_not_passed_it() {
 }
 
 #[test]
+fn a_patch_that_a_run_has_declined_stays_declined_at_its_other_places() {
+    async fn patched(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        let first = flow.patched("change");
+        flow.signal::<()>("go").await?;
+        Ok(format!("{first} {}", flow.patched("change")))
+    }
+    simulate(async || {
+        let site = Site::of(|| program("wait")).await;
+        let old = site.start("old", 0).await;
+        site.deploy(|| MAIN.server(patched).version(2)).await;
+        for (run, output) in [(old, "false false"), (site.start("new", 0).await, "true true")] {
+            run.signal("go", &()).await.unwrap();
+            assert_eq!(end(&run).await, output);
+        }
+    });
+}
+
+#[test]
 fn a_running_run_can_switch_from_all_to_each() {
     async fn mail(flow: &mut Flow, seconds: u32) -> Result<String, Stop> {
         effect(flow, &seconds.to_string(), seconds * SECOND).await?;

@@ -1,18 +1,18 @@
 //! Stored runs of each format. Commit cc31c7e8 has written `journal-1.jsonl`.
 
-use std::{collections::BTreeSet, env, fs};
+use std::{collections::BTreeSet, env, fs, future::ready};
 
 use bytes::Bytes;
 use data_encoding::BASE64;
 use qmesh::Codec;
-use qmesh_workflows::{RunStatus, testing::replay};
+use qmesh_workflows::{Flow, RunStatus, Stop, testing::replay};
 use serde::Serialize;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     faults::place,
-    fixture::{MAIN, Notes, Site, end, simulate, until},
+    fixture::{MAIN, Notes, Site, end, ledger, refused, simulate, until},
     order,
 };
 
@@ -50,6 +50,33 @@ fn a_run_of_format_1_resumes_with_the_ids_that_it_had() {
             assert!(site.export("b").await.starts_with(r#"{"format":1,"#), "the release can still read it");
         });
     }
+}
+
+#[test]
+fn a_failed_step_of_format_1_keeps_its_id_when_its_run_is_resumed() {
+    /// The beginning of `order`. Its step fails twice.
+    async fn times_out(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        let notes = flow.dependency::<Notes>();
+        flow.now("ordered").await;
+        flow.call("reserve", ledger(flow).add("reserve")).await?;
+        let charge = flow.step("charge", |attempt| {
+            notes.lock().push(attempt.id);
+            ready(if notes.lock().len() < 3 { Err("no response") } else { Ok("done".to_owned()) })
+        });
+        charge.attempts(1).await
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(times_out)).await;
+        site.restore(backup_of_the_waiting_run(2)).await;
+        let run = MAIN.run(site.caller(), "b");
+        for _ in 0..2 {
+            assert_eq!(end(&run).await, "error: no response");
+            refused(run.resume(Some("reserve")).await, "step `charge` (number 2) would get another id");
+            run.resume(None).await.unwrap();
+        }
+        assert_eq!(end(&run).await, "done");
+        assert_eq!(*site.notes.lock(), ["18bcfe56a3b9fb4ed834d0bcc4d-0-2"; 3]);
+    });
 }
 
 /// The run `b` of format 1 with its first entries, as `qmesh state export` writes it.

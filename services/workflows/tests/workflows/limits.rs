@@ -77,6 +77,22 @@ fn a_rate_spaces_the_starts() {
 }
 
 #[test]
+fn a_rate_holds_for_attempts_that_then_wait_for_another_limit() {
+    async fn paced(flow: &mut Flow, seconds: u32) -> Result<String, Stop> {
+        let of_tenant = Limit::new("api").per(&flow.id()[..1]).rate(1, SECOND);
+        work(flow, seconds, vec![Limit::new("api").concurrency(1), of_tenant]).await
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(paced)).await;
+        site.start("long", 5).await;
+        site.wait_for_notes(1).await;
+        let start = Instant::now();
+        complete(&site, &["a1", "a2", "a3", "a4"], 0).await;
+        assert!((15 * SECOND / 2..9 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());
+    });
+}
+
+#[test]
 fn a_crash_neither_loses_nor_doubles_a_permit() {
     simulate(async || {
         let site = Site::of(|| MAIN.server(one_at_a_time)).await;

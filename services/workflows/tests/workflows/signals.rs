@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use qmesh_workflows::{Flow, RunStatus, Stop};
+use tokio::time::timeout;
 
 use crate::fixture::{MAIN, SECOND, Site, end, simulate, until};
 
@@ -70,5 +71,49 @@ fn an_early_signal_of_the_wrong_type_or_name_is_reported() {
         let info = until(&run, RunStatus::Failed).await;
         assert!(info.detail.contains("one has arrived, but does not fit its type"), "{}", info.detail);
         assert_eq!(info.untaken_signals, BTreeMap::from([("number".to_owned(), 1), ("typo".to_owned(), 2)]));
+    });
+}
+
+#[test]
+fn a_run_that_a_signal_starts_gets_or_reports_what_the_ended_run_has_left() {
+    async fn first(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        let number = flow.signal::<u32>("number").await?;
+        flow.sleep("work", SECOND).await?;
+        Ok(number.to_string())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(first)).await;
+        let send = async |name: &str, number: u32| {
+            MAIN.signal_with_start(site.caller(), "a", &0, name, &number).await.unwrap()
+        };
+        send("number", 1).await;
+        send("typo", 0).await;
+        assert_eq!(end(&send("number", 2).await).await, "1");
+        let run = send("number", 3).await;
+        assert_eq!(end(&run).await, "2");
+        let untaken = run.status().await.unwrap().untaken_signals;
+        assert_eq!(untaken, BTreeMap::from([("number".to_owned(), 1), ("typo".to_owned(), 1)]));
+    });
+}
+
+#[test]
+fn a_signal_that_is_put_back_reaches_a_branch_that_already_waits() {
+    async fn loses(flow: &mut Flow) -> Result<(), Stop> {
+        let loser = async |flow: &mut Flow| {
+            flow.signal::<u8>("paid").put_back_if_lost().await?;
+            flow.signal::<()>("shipped").await
+        };
+        flow.race("race", loser, async |flow| flow.sleep("deadline", 2 * SECOND).await).await
+    }
+    async fn waits(flow: &mut Flow) -> Result<u8, Stop> {
+        flow.sleep("pause", SECOND).await?;
+        flow.signal("paid").within(5 * SECOND).await
+    }
+    simulate(async || {
+        let both = async |flow: &mut Flow, _| Ok(flow.join("both", loses, waits).await?.1.to_string());
+        let site = Site::of(move || MAIN.server(both)).await;
+        let run = site.start("a", 0).await;
+        run.signal("paid", &7).await.unwrap();
+        assert_eq!(timeout(3 * SECOND, end(&run)).await.unwrap(), "7");
     });
 }
