@@ -134,7 +134,8 @@ impl RunState {
                     execution.written.notified().await;
                     let revision = execution.inner.lock().written_revision;
                     let Ok(()) = activation.stored().await else { return };
-                    execution.stored.send_replace(revision);
+                    execution.inner.lock().stored_revision = revision;
+                    execution.stored.notify_waiters();
                     if execution.inner.lock().staged.end.is_some() {
                         execution.staged.notify_one();
                     }

@@ -17,7 +17,7 @@ use futures_util::{future::BoxFuture, task::AtomicWaker};
 use parking_lot::Mutex;
 use qmesh::{NodeRef, durable::Activation, trace::TraceParent};
 use serde_json::Value;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -56,8 +56,8 @@ pub(crate) struct Execution {
     /// Set once the whole journal has matched. Until then, no open operation proceeds.
     pub(crate) replayed: CancellationToken,
     pub(crate) cancelled: CancellationToken,
-    /// The revision of the journal that is stored.
-    pub(crate) stored: watch::Sender<u64>,
+    /// Notified when a commit is stored. Unlike a `watch`, it wakes its waiters in a fixed order, as simulations need.
+    pub(crate) stored: Notify,
     /// Notified when changes are staged, and when a turn has taken them.
     pub(crate) staged: Notify,
     pub(crate) written: Notify,
@@ -107,7 +107,9 @@ pub(crate) struct Inner {
     pub(crate) untaken_signals: Vec<String>,
     pub(crate) exchanges: Exchanges,
     pub(crate) staged: Staged,
+    /// The revisions of the journal that a turn has written, and that the store has.
     pub(crate) written_revision: u64,
+    pub(crate) stored_revision: u64,
 }
 
 /// What the next turn stores.
@@ -182,7 +184,7 @@ impl Execution {
             head,
             replayed: CancellationToken::new(),
             cancelled,
-            stored: watch::Sender::new(0),
+            stored: Notify::new(),
             staged: Notify::new(),
             written: Notify::new(),
             driver: AtomicWaker::new(),

@@ -199,8 +199,13 @@ impl Operation<'_> {
     /// Waits until the journal so far is stored.
     pub(crate) async fn stored(self) {
         let revision = self.execution.inner.lock().history.journal.revision;
-        let mut stored = self.execution.stored.subscribe();
-        stored.wait_for(|stored| *stored >= revision).await.expect("the execution has the sender");
+        loop {
+            let stored = self.execution.stored.notified();
+            if self.execution.inner.lock().stored_revision >= revision {
+                return;
+            }
+            stored.await;
+        }
     }
 
     /// Waits for the entry's `until`, or for a message. The run needs no memory meanwhile.

@@ -70,6 +70,7 @@ fn a_rate_spaces_the_starts() {
     }
     simulate(async || {
         let site = Site::new(2, 0, || vec![MAIN.server(paced)]).await;
+        complete(&site, &["warm-up"], 1).await;
         let start = Instant::now();
         complete(&site, &["a", "b", "c", "d", "e", "f"], 0).await;
         assert!((5 * SECOND / 2..3 * SECOND).contains(&start.elapsed()), "{:?}", start.elapsed());

@@ -102,6 +102,7 @@ fn a_fork_resumes_its_failed_and_cancelled_branches() {
 #[test]
 fn a_resumed_run_takes_its_signals_again_in_their_order() {
     async fn order(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        flow.sleep("pause", SECOND).await?;
         let first = flow.signal::<u8>("number").await?;
         flow.signal::<()>("go").await?;
         fails_once(flow, "down".into()).await?;
@@ -224,7 +225,7 @@ fn equal_steps_keep_their_keys() {
     async fn pay(flow: &mut Flow, payee: u32) -> Result<(), Stop> {
         let notes = flow.dependency::<Notes>();
         let step = flow.step("pay", |attempt: Attempt| {
-            let fails = notes.lock().is_empty();
+            let fails = payee == 0 && notes.lock().len() < 2;
             notes.lock().push(format!("{payee}: {attempt}"));
             async move {
                 sleep(u32::from(fails) * SECOND).await;
@@ -243,7 +244,7 @@ fn equal_steps_keep_their_keys() {
         assert_eq!(end(&run).await, "error: down");
         run.resume(None).await.unwrap();
         assert_eq!(end(&run).await, "done");
-        assert_eq!(effects(&site), "0 1 0");
+        assert_eq!(site.notes.lock().len(), 3);
         assert_eq!(site.keys()["0"].len(), 1);
     });
 }

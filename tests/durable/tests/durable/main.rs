@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 #![expect(clippy::disallowed_methods, reason = "the test's runtime owns its tasks")]
 
+mod children;
 mod evolution;
 mod histories;
 mod indexes;
