@@ -39,13 +39,13 @@ async fn payment(flow: &mut Flow, (): ()) -> Result<u32, Stop> {
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn thousands_of_children_call_one_entity_on_postgres() {
     let server = postgres::Server::start();
-    let store = Postgres::at(&server.url()).unwrap();
+    let store = || Postgres::at(&server.url()).unwrap();
     let node = Node::builder("payroll")
         .identity(Identity::issued_by(&Authority::ephemeral("test").unwrap()))
         .memory(&MemoryNetwork::new(0))
-        .serve(PaymentsServer::per_key(|_| 0_u32).durable(store.clone()))
-        .serve(PAYROLL.server(payroll).durable(store.clone()))
-        .serve(PAYMENT.server(payment).durable(store));
+        .serve(PaymentsServer::per_key(|_| 0_u32).durable(store()))
+        .serve(PAYROLL.server(payroll).durable(store()))
+        .serve(PAYMENT.server(payment).durable(store()));
     let node = Box::pin(node.start()).await.unwrap();
 
     let started = Instant::now();
