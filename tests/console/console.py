@@ -214,7 +214,7 @@ def form_calls(browser: Browser, url: str) -> None:
     tab.page.locator("#call-method").select_option("fail")
     arguments.fill('{"reason": "on purpose"}')
     arguments.press("Control+Enter")
-    tab.says("The service returned its own error")
+    tab.says("Failed: the service returned its own error")
     arguments.fill("{")
     tab.page.get_by_role("button", name="Call", exact=True).click()
     tab.says("The arguments are not JSON")
