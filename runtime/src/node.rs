@@ -34,6 +34,7 @@ pub(crate) mod metrics;
 mod panics;
 pub(crate) mod peers;
 pub(crate) mod policy;
+mod privacy;
 pub(crate) mod renewal;
 pub(crate) mod revocations;
 mod rights;
@@ -46,6 +47,7 @@ mod state;
 mod target;
 pub(crate) mod threads;
 mod watched;
+mod yielding;
 mod yields;
 
 pub use callbacks::CallbackError;

@@ -25,7 +25,7 @@ use crate::{
     limit::{Limit, Limiter},
     node::{
         NodeInner, Parts,
-        causes::{FormerServices, Privacy},
+        privacy::{FormerServices, Privacy},
         yields::Yields,
     },
     policy::in_force::InForce,

@@ -6,6 +6,7 @@ mod handlers;
 mod jobs;
 mod limits;
 mod messages;
+mod rejections;
 mod repairs;
 mod schedules;
 mod starts;

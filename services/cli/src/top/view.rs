@@ -399,7 +399,7 @@ const HELP: [(&str, &str); 22] = [
     ("q", "quit"),
     ("", ""),
     ("CALLS/S", "calls per second, over the last five seconds"),
-    ("FAILED", "percentage of calls with a mesh failure or a service error"),
+    ("FAILED", "% of calls with a mesh failure or a service error"),
     ("P50, P99", "the median and the 99th percentile of call latency"),
     ("OPEN", "calls that are queued or running"),
     ("OLDEST", "the age of the oldest queued call"),

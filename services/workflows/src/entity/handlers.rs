@@ -5,10 +5,9 @@ use serde_json::Value;
 
 use super::{RunState, Shared, starts::Inherited};
 use crate::{
-    contract::{Parent, RunInfo, RunStatus, Runs},
+    contract::{Parent, RunInfo, Runs},
     head::Head,
     ids::UNIQUE_KEY_PREFIX,
-    stop::shortened,
     tickets::Exchange,
 };
 
@@ -150,12 +149,4 @@ impl RunState {
 fn require_node(cx: &Context) -> Result<(), Status> {
     let is_node = cx.on_behalf_of().is_none() && cx.caller().role() == Role::Node;
     is_node.then_some(()).ok_or_else(|| Status::new(Code::PermissionDenied, "only runs call this method"))
-}
-
-pub(super) fn invalid(what: &str, why: &str) -> Status {
-    Status::new(Code::InvalidArgument, shortened(format_args!("{what} is invalid: {why}")))
-}
-
-pub(super) fn ended(cx: &Context, status: RunStatus) -> Status {
-    Status::new(Code::FailedPrecondition, format!("the run {:?} has already ended as {status}", cx.key()))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use qmesh::{Code, Context, Status};
 use serde_json::Value;
 
-use super::{RunState, handlers::invalid, send_exchanges};
+use super::{RunState, rejections::invalid, send_exchanges};
 use crate::{
     contract::RunInfo,
     execution::{Execution, Inner},

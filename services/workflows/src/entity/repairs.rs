@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use qmesh::{Code, Context, Status};
 
-use super::{RunState, cancel_children, handlers::ended, send_exchanges, write_messages};
+use super::{RunState, cancel_children, rejections::ended, send_exchanges, write_messages};
 use crate::{
     contract::{RunInfo, RunStatus},
     execution::Execution,

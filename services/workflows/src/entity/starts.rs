@@ -6,7 +6,7 @@ use bytes::Bytes;
 use qmesh::{Code, Context, Status, trace::TraceParent};
 use serde_json::Value;
 
-use super::{RunState, Shared, handlers::invalid, messages::signal_message, report_to_parent};
+use super::{RunState, Shared, messages::signal_message, rejections::invalid, report_to_parent};
 use crate::{
     contract::{Parent, RunInfo, RunStatus},
     fingerprint,
