@@ -64,12 +64,13 @@ pub(crate) struct Head {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum FirstInput {
-    Format1(String),
+    // Serde tries the variants in this order, and formats an error for each that does not fit.
     Format2 {
         text: String,
         /// The [hash](crate::reading::Reading::hash) that ignores its spelling.
         value: Option<u64>,
     },
+    Format1(String),
 }
 
 /// The content of a run's rows.

@@ -5,6 +5,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use data_encoding::HEXLOWER;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128};
 
 use crate::{
@@ -48,9 +49,14 @@ impl Lineage {
 
 /// The key of an entry that is about to join the journal. Runs of format 1 have none.
 pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u64) -> String {
-    if head.is_format_1() || !matches!(entry.kind, Kind::Step | Kind::Call | Kind::Child | Kind::Undo) {
-        return String::new();
-    }
+    let kind = match entry.kind {
+        _ if head.is_format_1() => return String::new(),
+        Kind::Step => b's',
+        Kind::Call => b'c',
+        Kind::Child => b'k',
+        Kind::Undo => b'u',
+        _ => return String::new(),
+    };
     let (what, mut earlier) = match entry.arguments_hash() {
         0 => (lineage, 0),
         // The journal of a resumed run may lack earlier steps like this one, and have later ones.
@@ -59,12 +65,15 @@ pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u6
     };
     // A resumed run makes its calls anew. A step keeps its key unless its effect may have been undone.
     let round = if entry.fingerprint == 0 { head.compensated_resumes } else { head.resumes };
-    let (Head { nonce, info, .. }, Entry { kind, name, .. }) = (head, entry);
-    let digest = |text: &str| format!("{:032x}", xxh3_128(text.as_bytes()));
+    let digest = |bytes: &[u8]| HEXLOWER.encode(&xxh3_128(bytes).to_be_bytes());
     loop {
-        let mut key = digest(&format!("{nonce} {} {round} {kind} {what} {earlier} {name}", info.restarts));
+        let numbers =
+            [head.info.restarts.into(), round.into(), what, earlier as u64, head.nonce.len() as u64];
+        let numbers = numbers.map(u64::to_le_bytes);
+        let parts = [numbers.as_flattened(), head.nonce.as_bytes(), &[kind], entry.name.as_bytes()];
+        let mut key = digest(&parts.concat());
         while head.rejected_keys.contains(&key) {
-            key = digest(&key);
+            key = digest(key.as_bytes());
         }
         if journal.with_key(&key).is_none() {
             return key;

@@ -219,9 +219,8 @@ impl Cut<'_> {
             return Ok(None);
         }
         let earlier = self.branches[&entry.branch].iter().take_while(|it| **it < number).last();
-        let follows_kept =
-            earlier.or(entry.branch.as_ref().map(|(fork, _)| fork)).is_none_or(|it| !self.is_removed(*it));
-        if follows_kept {
+        let fork = entry.branch.map(|(fork, _)| fork);
+        if earlier.copied().or(fork).is_none_or(|before| !self.is_removed(before)) {
             let Entry { branch, started, content, .. } = *entry;
             let key = ids::of_operation(head, number, entry);
             return Ok(Some(Entry { key, branch, started, content, ..Entry::new(Kind::Step, &entry.name) }));

@@ -204,6 +204,24 @@ impl Outcome {
     }
 }
 
+impl Kind {
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Step => "step",
+            Self::Call => "call",
+            Self::Sleep => "sleep",
+            Self::Signal => "signal",
+            Self::Child => "child",
+            Self::All => "all",
+            Self::Race => "race",
+            Self::Undo => "undo",
+            Self::Clock => "clock",
+            Self::Mark => "mark",
+            Self::Patch => "patch",
+        }
+    }
+}
+
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} `{}`", self.kind, self.name)
@@ -212,7 +230,7 @@ impl fmt::Display for Entry {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.serialize(f)
+        f.write_str(self.name())
     }
 }
 
