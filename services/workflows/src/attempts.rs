@@ -274,13 +274,13 @@ impl Operation<'_> {
             self.update(|entry| entry.until = None);
         }
         self.replayed().await;
-        self.acquire_tickets(&policy.limits, scope).await.then_some(())?;
+        self.acquire_tickets(&policy.limits, scope).await?;
         let permit = match policy.concurrency {
             Some(limit) => Some(self.acquire_permit(limit, scope).await?),
             None => None,
         };
         let isolation = scope.cancelled.run_until_cancelled(self.isolate()).await?;
-        self.confirm_start(&policy.limits);
+        self.renew_rates(&policy.limits, scope).await?;
         if uncancelled.is_none() {
             self.update(|entry| entry.unknown_since = Some(self.execution.now()));
             self.execution.inner.lock().unsent.insert(self.number);

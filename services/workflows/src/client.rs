@@ -92,8 +92,8 @@ impl<I, O> Workflow<I, O> {
     /// Stores a [signal](Run::signal) for the run with this id. If there is none, or it has ended, this starts one with
     /// `input` in the same commit, and the ended run is deleted. The retries of this call store the signal once.
     ///
-    /// The new run first gets the signals of this name that came too late for a completed run. It reports the ended
-    /// run's other [untaken signals](crate::RunInfo::untaken_signals) as its own.
+    /// The new run first gets the signals of this name that came too late for a completed run, unless its inbox was
+    /// full. It reports the ended run's other [untaken signals](crate::RunInfo::untaken_signals) as its own.
     ///
     /// # Errors
     /// The run waits for another type, or the call has failed.

@@ -360,7 +360,8 @@ impl Inner {
         let journal = &self.history.journal;
         let describe = |number: &usize| {
             let entry = &journal[*number];
-            let is_queued = self.queued.contains(number) || entry.tickets.iter().any(|it| !it.is_granted);
+            let is_queued =
+                self.queued.contains(number) || entry.tickets.iter().any(|it| it.granted_ms.is_none());
             [if is_queued { "a permit for " } else { "" }, entry.kind.name(), " `", &entry.name, "`"].concat()
         };
         let current = || Vec::from_iter(self.open.keys().take(3).map(describe)).join(", ");

@@ -31,7 +31,7 @@ pub fn workflows_journal(bytes: &[u8]) {
         [(INPUT_ROW.to_owned(), Bytes::from_static(b"\xc0")), (journal::row(0), bytes.to_vec().into())];
     let single = History::read(&Head { entries: 1, ..Head::default() }, &rows.into());
     for History { mut journal, .. } in exported.chain([single]).flatten() {
-        drop(resumption::cut(&Head::default(), &journal, None));
+        drop(resumption::cut("", &Head::default(), &journal, None));
         (0..journal.len()).for_each(|number| journal.update(number, |_| ()));
         for (_, row) in journal.take_changed_rows() {
             crate::value::decode::<journal::Entry>(&row).expect("a stored entry can be read");

@@ -57,6 +57,9 @@ pub(crate) struct Head {
     /// The keys of the steps that have failed permanently before a resumption.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) rejected_keys: BTreeSet<String>,
+    /// The untaken signals of the run that it has replaced.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) inherited_untaken: BTreeMap<String, u32>,
 }
 
 /// The fingerprints of the input that has started a run. Their form is also the format of the run, so that commit
@@ -112,7 +115,8 @@ impl Head {
     /// Lets a failed run continue with a journal of this length.
     pub(crate) fn reopen(&mut self, entries: usize, now: u64) {
         (self.info.status, self.info.since_ms) = (RunStatus::Running, now);
-        (self.info.untaken_signals, self.stop, self.is_cancelled, self.skipped) = Default::default();
+        self.info.untaken_signals.clone_from(&self.inherited_untaken);
+        (self.stop, self.is_cancelled, self.skipped) = Default::default();
         (self.entries, self.revision) = (entries, self.revision + 1);
     }
 

@@ -11,12 +11,16 @@ use crate::{
     inbox::Source,
     operation::{Operation, Resumed, Scope},
     tickets::{Bounds, Ticket},
-    value::NAME_BYTES_MAX,
+    value::{self, NAME_BYTES_MAX},
     waits::Expected,
 };
 
 /// Starts the keys of limiters, which are entities beside the runs of their workflow.
 pub(crate) const KEY_PREFIX: &str = "@limit/";
+/// Starts those of rates. No encoded name starts like this.
+const RATE_PREFIX: &str = "@limit/%rate/";
+/// How long after the grant of a rate its attempt may start.
+const RATE_GRANT_VALID: Duration = Duration::from_secs(1);
 
 /// Limits the attempts of [steps](crate::Step::limit) and [calls](crate::FlowCall::limit) among all runs of a workflow,
 /// on all instances. Operations share the limits with the same name and tenant, and wait in order of arrival.
@@ -58,8 +62,8 @@ impl Limit {
         self
     }
 
-    /// Lets `count` attempts start in each `period`, evenly spaced. Attempts that have then waited for another limit
-    /// may start together, at most those of one second.
+    /// Lets `count` attempts start in each `period`, evenly spaced. An attempt that then waits over a second for
+    /// another limit queues for its rate once more.
     ///
     /// # Panics
     /// If `count` is 0.
@@ -79,62 +83,82 @@ impl Limit {
             }
             None => limits.push(self),
         }
-        limits.sort_by_cached_key(|it| (it.tenant.is_none(), it.key()));
+        limits.sort_by_cached_key(|it| (it.tenant.is_none(), it.key(KEY_PREFIX)));
     }
 
-    fn key(&self) -> String {
+    fn key(&self, prefix: &str) -> String {
         let name = self.name.replace('%', "%25").replace('/', "%2F");
         let key = match &self.tenant {
-            Some(tenant) => format!("{KEY_PREFIX}{name}/{tenant}"),
-            None => format!("{KEY_PREFIX}{name}"),
+            Some(tenant) => format!("{prefix}{name}/{tenant}"),
+            None => format!("{prefix}{name}"),
         };
         if key.len() <= NAME_BYTES_MAX && !key.contains(char::is_control) {
             return key;
         }
         format!("{KEY_PREFIX}%%{:032x}", xxh3_128(key.as_bytes()))
     }
+
+    fn concurrency_limiter(&self) -> Option<(String, Bounds)> {
+        self.bounds.concurrency.map(|_| (self.key(KEY_PREFIX), Bounds { interval_us: None, ..self.bounds }))
+    }
+
+    /// It is an entity of its own, so that a wait for it never depends on a permit that another attempt holds.
+    fn rate_limiter(&self) -> Option<(String, Bounds)> {
+        self.bounds.interval_us.map(|_| (self.key(RATE_PREFIX), Bounds { concurrency: None, ..self.bounds }))
+    }
 }
 
 // === impl Operation ===
 
 impl Operation<'_> {
-    /// Waits for the grant of each limit. Returns `false` after a cancellation.
-    pub(crate) async fn acquire_tickets(self, limits: &[Limit], scope: &Scope) -> bool {
+    /// Waits for the grant of each limit. Returns `None` after a cancellation.
+    pub(crate) async fn acquire_tickets(self, limits: &[Limit], scope: &Scope) -> Option<()> {
         for limit in limits {
-            if scope.cancelled.is_cancelled() {
-                return false;
+            for (limiter, bounds) in limit.concurrency_limiter().into_iter().chain(limit.rate_limiter()) {
+                self.acquire_ticket(limiter, bounds, scope).await?;
             }
-            let limiter = limit.key();
-            let held = self.read(|entry| entry.tickets.iter().find(|it| it.limiter == limiter).cloned());
-            let Ticket { id, is_granted: false, .. } = held.unwrap_or_else(|| self.request(limiter, limit))
-            else {
-                continue;
+        }
+        Some(())
+    }
+
+    /// Queues again for each rate whose grant has expired during a later wait. Otherwise all attempts that have waited
+    /// could start in a burst.
+    pub(crate) async fn renew_rates(self, limits: &[Limit], scope: &Scope) -> Option<()> {
+        for (limiter, bounds) in Vec::from_iter(limits.iter().filter_map(Limit::rate_limiter)) {
+            let now = self.execution.now();
+            let has_expired = |ticket: &Ticket| {
+                ticket.limiter == limiter
+                    && ticket.granted_ms.is_some_and(|at| value::later(at, RATE_GRANT_VALID) < now)
             };
-            let expected = Expected { source: Source::Grant(id.clone()), fits: |_| Ok(()) };
-            if !matches!(self.wait(Some(&expected), scope).await, Resumed::Message(_)) {
-                return false;
-            }
-            self.update(|entry| entry.tickets.iter_mut().for_each(|it| it.is_granted |= it.id == id));
+            self.execution.inner.lock().return_tickets_if(self.number, has_expired);
+            self.acquire_ticket(limiter, bounds, scope).await?;
         }
-        true
+        Some(())
     }
 
-    /// Tells the limiters of rates that the attempt begins.
-    pub(crate) fn confirm_start(self, limits: &[Limit]) {
-        for limiter in limits.iter().filter(|it| it.bounds.interval_us.is_some()).map(Limit::key) {
-            let held = self.read(|entry| entry.tickets.iter().find(|it| it.limiter == limiter).cloned());
-            let mut inner = self.execution.inner.lock();
-            inner.exchanges.entry(limiter).or_default().started.extend(held.map(|it| it.id));
-        }
+    async fn acquire_ticket(self, limiter: String, bounds: Bounds, scope: &Scope) -> Option<()> {
+        (!scope.cancelled.is_cancelled()).then_some(())?;
+        let held = self.read(|entry| entry.tickets.iter().find(|it| it.limiter == limiter).cloned());
+        let Ticket { id, granted_ms: None, .. } = held.unwrap_or_else(|| self.request(limiter, bounds))
+        else {
+            return Some(());
+        };
+        let expected = Expected { source: Source::Grant(id.clone()), fits: |_| Ok(()) };
+        matches!(self.wait(Some(&expected), scope).await, Resumed::Message(_)).then_some(())?;
+        let now = self.execution.now();
+        self.update(|entry| {
+            entry.tickets.iter_mut().filter(|it| it.id == id).for_each(|it| it.granted_ms = Some(now));
+        });
+        Some(())
     }
 
-    fn request(self, limiter: String, limit: &Limit) -> Ticket {
+    fn request(self, limiter: String, bounds: Bounds) -> Ticket {
         let id = format!("{}-{:016x}", self.number, self.execution.node.random());
-        let ticket = Ticket { limiter, id, is_granted: false };
+        let ticket = Ticket { limiter, id, granted_ms: None };
         self.update(|entry| entry.tickets.push(ticket.clone()));
         let mut inner = self.execution.inner.lock();
         let exchange = inner.exchanges.entry(ticket.limiter.clone()).or_default();
-        exchange.bounds = Some(limit.bounds);
+        exchange.bounds = Some(bounds);
         exchange.requested.push(ticket.id.clone());
         ticket
     }

@@ -1,6 +1,6 @@
 //! The queue of one [limit](crate::Limit), which an entity stores with one row for each ticket. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -16,9 +16,6 @@ const ROWS: &str = "ticket/";
 const GRANTS_MAX: usize = 256;
 /// A timer cannot keep shorter intervals, so starts of up to this time ago are made up for.
 const CATCH_UP_US: u64 = 50_000;
-/// A granted attempt may wait for a further limit. A rate grants only this far ahead of the attempts that have started,
-/// so that those which wait cannot start in a larger burst.
-const UNSTARTED_US: u64 = 1_000_000;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,9 +31,6 @@ pub(crate) struct Limiter {
     waiting: BTreeMap<u64, Holder>,
     #[serde(skip)]
     held: BTreeMap<u64, Holder>,
-    /// The held tickets whose attempts have not started.
-    #[serde(skip)]
-    unstarted: BTreeSet<u64>,
     #[serde(skip)]
     numbers: BTreeMap<Holder, u64>,
     /// The rows to write or delete.
@@ -54,7 +48,6 @@ struct Holder {
 struct Row {
     holder: Holder,
     is_granted: bool,
-    has_started: bool,
 }
 
 /// Tickets by the id of their run.
@@ -70,37 +63,19 @@ impl Limiter {
         Ok(())
     }
 
-    pub(crate) fn exchange(&mut self, run: &str, exchange: Exchange, now_ms: u64) {
-        let Exchange { bounds, requested, started, returned } = exchange;
+    pub(crate) fn exchange(&mut self, run: &str, Exchange { bounds, requested, returned }: Exchange) {
         self.bounds = bounds.unwrap_or(self.bounds);
         for ticket in requested {
-            let holder = Holder { run: run.to_owned(), ticket };
-            self.store(self.next, Row { holder, is_granted: false, has_started: false });
+            self.store(self.next, Row { holder: Holder { run: run.to_owned(), ticket }, is_granted: false });
             self.next += 1;
-        }
-        for ticket in started {
-            self.start(Holder { run: run.to_owned(), ticket }, now_ms);
         }
         for ticket in returned {
             if let Some(number) = self.numbers.remove(&Holder { run: run.to_owned(), ticket }) {
                 self.waiting.remove(&number);
                 self.held.remove(&number);
-                self.unstarted.remove(&number);
                 self.changes.insert(row(number), None);
             }
         }
-    }
-
-    fn start(&mut self, holder: Holder, now_ms: u64) {
-        let Some(&number) = self.numbers.get(&holder).filter(|it| self.unstarted.contains(it)) else {
-            return;
-        };
-        if self.is_ahead() {
-            let next = now_ms.saturating_mul(1000).saturating_add(self.bounds.interval_us.unwrap_or(0));
-            self.next_start_us = self.next_start_us.max(next);
-        }
-        self.unstarted.remove(&number);
-        self.store(number, Row { holder, is_granted: true, has_started: true });
     }
 
     /// Grants the oldest tickets that the bounds allow.
@@ -117,7 +92,7 @@ impl Limiter {
             let Some((number, holder)) = self.waiting.pop_first() else { break };
             self.next_start_us = self.next_start_us.max(earliest).saturating_add(interval);
             grants.entry(holder.run.clone()).or_default().push(holder.ticket.clone());
-            self.store(number, Row { holder, is_granted: true, has_started: false });
+            self.store(number, Row { holder, is_granted: true });
         }
         grants
     }
@@ -143,12 +118,7 @@ impl Limiter {
     }
 
     fn has_room(&self) -> bool {
-        self.bounds.concurrency.is_none_or(|limit| self.held.len() < limit as usize) && !self.is_ahead()
-    }
-
-    fn is_ahead(&self) -> bool {
-        let unstarted = self.unstarted.len() as u64;
-        self.bounds.interval_us.is_some_and(|interval| unstarted.saturating_mul(interval) >= UNSTARTED_US)
+        self.bounds.concurrency.is_none_or(|limit| self.held.len() < limit as usize)
     }
 
     fn store(&mut self, number: u64, content: Row) {
@@ -156,10 +126,7 @@ impl Limiter {
         self.insert(number, content);
     }
 
-    fn insert(&mut self, number: u64, Row { holder, is_granted, has_started }: Row) {
-        if is_granted && !has_started {
-            self.unstarted.insert(number);
-        }
+    fn insert(&mut self, number: u64, Row { holder, is_granted }: Row) {
         self.numbers.insert(holder.clone(), number);
         if is_granted { &mut self.held } else { &mut self.waiting }.insert(number, holder);
     }

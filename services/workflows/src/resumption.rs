@@ -35,7 +35,12 @@ struct Cut<'a> {
 }
 
 /// `from` is the name or the number of an operation. Without it, the run continues at the operations that have failed.
-pub(crate) fn cut(head: &Head, journal: &Journal, from: Option<&str>) -> Result<Resumption, String> {
+pub(crate) fn cut(
+    id: &str,
+    head: &Head,
+    journal: &Journal,
+    from: Option<&str>,
+) -> Result<Resumption, String> {
     let mut branches = BTreeMap::<_, Vec<_>>::new();
     for number in 0..journal.len() {
         branches.entry(journal[number].branch).or_default().push(number);
@@ -50,7 +55,7 @@ pub(crate) fn cut(head: &Head, journal: &Journal, from: Option<&str>) -> Result<
         None => cut.remove_failure(None, 0),
     }
     cut.check_compensations()?;
-    cut.check_children()?;
+    cut.check_children(id)?;
     cut.apply(head, from)
 }
 
@@ -196,11 +201,11 @@ impl Cut<'_> {
     }
 
     /// Fails if a child would have to complete again under an id that the code has chosen.
-    fn check_children(&self) -> Result<(), String> {
+    fn check_children(&self, run: &str) -> Result<(), String> {
         for number in (0..self.journal.len()).filter(|number| self.is_removed(*number)) {
             let entry = &self.journal[number];
             if let (Some(child), Some(Outcome::Value(_))) = (&entry.child, &entry.outcome)
-                && child.has_own_id
+                && (child.has_own_id || (entry.key.is_empty() && !looks_derived(&child.id, run, &entry.name)))
             {
                 return Err(format!(
                     "{entry} (number {number}) has completed with the id {:?}, which cannot run again; resume from a \
@@ -245,6 +250,10 @@ impl Cut<'_> {
                 let Some(open) = open else { continue };
                 entry = open;
             }
+            if entry.kind == Kind::Step && entry.key.is_empty() {
+                // Its number may change.
+                entry.key = ids::of_operation(head, number, &entry);
+            }
             if self.reopened.contains(&number) {
                 (entry.outcome, entry.ended, entry.first, entry.order) = Default::default();
             }
@@ -278,6 +287,12 @@ impl Resumption {
             _ => {}
         }
     }
+}
+
+/// Commit cc31c7e8 has not recorded whether the code has chosen the id of a child.
+fn looks_derived(child: &str, run: &str, name: &str) -> bool {
+    let after_run = child.strip_prefix(run).and_then(|rest| rest.split_once('/'));
+    after_run.is_some_and(|(_restarts, rest)| rest.starts_with(name))
 }
 
 fn is_rejected(step: &Entry) -> bool {

@@ -18,8 +18,6 @@ pub struct Exchange {
     /// As of the latest request.
     pub(crate) bounds: Option<Bounds>,
     pub(crate) requested: Vec<String>,
-    /// The tickets of a rate whose attempts begin.
-    pub(crate) started: Vec<String>,
     pub(crate) returned: Vec<String>,
 }
 
@@ -31,16 +29,16 @@ pub(crate) struct Ticket {
     pub(crate) limiter: String,
     /// Starts with the number of its entry.
     pub(crate) id: String,
-    pub(crate) is_granted: bool,
+    /// When the operation has taken the grant.
+    pub(crate) granted_ms: Option<u64>,
 }
 
 /// Appends later exchanges to earlier ones.
 pub(crate) fn merge(earlier: &mut Exchanges, later: Exchanges) {
-    for (limiter, Exchange { bounds, requested, started, returned }) in later {
+    for (limiter, Exchange { bounds, requested, returned }) in later {
         let exchange = earlier.entry(limiter).or_default();
         exchange.bounds = bounds.or(exchange.bounds);
         exchange.requested.extend(requested);
-        exchange.started.extend(started);
         exchange.returned.extend(returned);
     }
 }

@@ -19,7 +19,7 @@ impl RunState {
                 format!("{:?} is not the key of a limit", cx.key()),
             ));
         }
-        self.limiter.get_or_insert_default().exchange(run, exchange, value::unix_ms(cx.node_ref().now()));
+        self.limiter.get_or_insert_default().exchange(run, exchange);
         self.grant(cx);
         Ok(())
     }

@@ -136,7 +136,7 @@ impl RunState {
             untaken_signals,
             rejected_keys,
             is_compensated,
-        } = resumption::cut(&head, &history.journal, from).map_err(refusal)?;
+        } = resumption::cut(cx.key(), &head, &history.journal, from).map_err(refusal)?;
         signals.iter().for_each(|signal| history.inbox.put_back(signal));
         if let Some(taken) = reclaimed_signals.iter().find(|signal| !history.inbox.reclaim(signal)) {
             return Err(refusal(format!(

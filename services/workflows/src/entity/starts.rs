@@ -58,7 +58,7 @@ impl RunState {
                 version: settings.version,
                 started_ms: now,
                 since_ms: now,
-                untaken_signals: inherited.untaken_signals,
+                untaken_signals: inherited.untaken_signals.clone(),
                 ..RunInfo::default()
             },
             nonce: match &parent {
@@ -72,6 +72,7 @@ impl RunState {
             },
             ignored: Some(loss.count),
             messages: inherited.signals.len(),
+            inherited_untaken: inherited.untaken_signals,
             parent,
             trace: TraceParent::resumable().headers().map(|(name, value)| (name.to_owned(), value)).collect(),
             ..Head::default()

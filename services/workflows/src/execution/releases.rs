@@ -6,7 +6,8 @@ use super::Inner;
 use crate::{
     head::History,
     inbox::Source,
-    journal::{Abandoned, Kind, Outcome},
+    journal::{Abandoned, Entry, Kind, Outcome},
+    tickets::Ticket,
 };
 
 impl Inner {
@@ -38,11 +39,16 @@ impl Inner {
 
     /// Returns the tickets of an operation to their limiters, whether they are granted or not.
     pub(crate) fn return_tickets(&mut self, number: usize) {
+        self.return_tickets_if(number, |_| true);
+    }
+
+    pub(crate) fn return_tickets_if(&mut self, number: usize, selects: impl Fn(&Ticket) -> bool) {
         let history = &mut self.history;
-        if history.journal[number].tickets.is_empty() {
+        if !history.journal[number].tickets.iter().any(&selects) {
             return;
         }
-        for ticket in history.journal.update(number, |entry| std::mem::take(&mut entry.tickets)) {
+        let remove = |entry: &mut Entry| Vec::from_iter(entry.tickets.extract_if(.., |it| selects(it)));
+        for ticket in history.journal.update(number, remove) {
             history.inbox.discard(&Source::Grant(ticket.id.clone()));
             self.exchanges.entry(ticket.limiter).or_default().returned.push(ticket.id);
         }
@@ -58,6 +64,6 @@ impl Inner {
         let journal = &self.history.journal;
         let number = ticket.split('-').next()?.parse().ok().filter(|number| *number < journal.len())?;
         let held = journal[number].tickets.iter().find(|it| it.id == ticket)?;
-        Some(!held.is_granted && !self.history.inbox.has(&Source::Grant(ticket.to_owned())))
+        Some(held.granted_ms.is_none() && !self.history.inbox.has(&Source::Grant(ticket.to_owned())))
     }
 }

@@ -94,6 +94,21 @@ fn a_rate_holds_for_attempts_that_then_wait_for_another_limit() {
 }
 
 #[test]
+fn an_attempt_that_waits_for_another_limit_does_not_stall_its_rate() {
+    async fn paced(flow: &mut Flow, seconds: u32) -> Result<String, Stop> {
+        let scarce = (seconds > 0).then(|| Limit::new("gpu").concurrency(1));
+        work(flow, seconds, [Limit::new("api").rate(1, SECOND)].into_iter().chain(scarce).collect()).await
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(paced)).await;
+        site.start("renders", 100).await;
+        site.start("waits", 100).await;
+        sleep(3 * SECOND).await;
+        timeout(2 * SECOND, complete(&site, &["a", "b"], 0)).await.unwrap();
+    });
+}
+
+#[test]
 fn a_crash_neither_loses_nor_doubles_a_permit() {
     simulate(async || {
         let site = Site::of(|| MAIN.server(one_at_a_time)).await;

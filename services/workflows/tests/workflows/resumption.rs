@@ -250,7 +250,7 @@ fn equal_steps_keep_their_keys() {
 }
 
 #[test]
-fn children_with_their_own_ids_are_replaced_at_any_depth_unless_they_have_completed() {
+fn children_with_their_own_ids_are_replaced_with_a_failed_parent_but_not_on_their_own() {
     async fn parent(flow: &mut Flow, _: u32) -> Result<String, Stop> {
         let id = flow.id();
         flow.child("good", CHILD, &0).id(&format!("good-{id}")).await?;
