@@ -93,7 +93,7 @@ pub struct SpanInfo {
 
 /// A filter for listing traces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default = "TraceFilter::default")]
 #[non_exhaustive]
 pub struct TraceFilter {
     /// Only calls of this service.
