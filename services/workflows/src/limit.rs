@@ -17,7 +17,7 @@ use crate::{
 
 /// Starts the keys of limiters, which are entities beside the runs of their workflow.
 pub(crate) const KEY_PREFIX: &str = "@limit/";
-/// Starts those of rates. No encoded name starts like this.
+/// The key prefix of rate limiters. It cannot collide with a name, in which `%` is encoded.
 const RATE_PREFIX: &str = "@limit/%rate/";
 /// How long after the grant of a rate its attempt may start.
 const RATE_GRANT_VALID: Duration = Duration::from_secs(1);
