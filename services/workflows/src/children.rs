@@ -8,6 +8,7 @@ use crate::{
     inbox::Source,
     journal::Outcome,
     operation::{Operation, Resumed, Scope},
+    resumption::NOT_STARTED,
     value,
     waits::Expected,
 };
@@ -22,8 +23,13 @@ impl Operation<'_> {
     pub(crate) async fn child(self, scope: &Scope, fallback: Option<Fallback<'_>>) -> Outcome {
         if self.read(|entry| entry.call.is_some()) {
             let started = Box::pin(self.start_child(scope, fallback)).await;
-            if let Some(why) = started.error() {
-                return self.child_failed(scope, "did not start", why);
+            match started.error() {
+                Some(why) if self.read(|entry| entry.child.as_ref().is_some_and(|it| it.is_resumed)) => {
+                    let advice = format!("to repeat all of it, resume from number {}", self.number);
+                    return self.child_failed(scope, "did not resume", &format!("{why}; {advice}"));
+                }
+                Some(why) => return self.child_failed(scope, NOT_STARTED, why),
+                None => {}
             }
             self.update(|entry| {
                 (entry.call, entry.unknown_since, entry.failures, entry.error) = Default::default()

@@ -66,6 +66,9 @@ pub trait Runs {
         limiter: String,
         tickets: Vec<String>,
     ) -> Result<(), Status>;
+    /// Continues a child that has not completed, for its resumed parent. Only for nodes.
+    #[internal]
+    async fn resume_child(&mut self, cx: &Context, parent: Parent) -> Result<(), Status>;
 }
 
 /// The state of a run.
@@ -140,9 +143,10 @@ impl RunInfo {
 }
 
 impl Parent {
-    /// The same run, whether it was resumed or not.
-    pub(crate) fn nonce(&self) -> Option<&str> {
-        self.operation.split(['r', '-']).next()
+    /// Whether both are operations of one run, whether it was resumed between them or not.
+    pub(crate) fn is_same_run(&self, other: &Self) -> bool {
+        (&self.workflow, &self.id) == (&other.workflow, &other.id)
+            && self.operation.split(['r', '-']).next() == other.operation.split(['r', '-']).next()
     }
 
     /// Whether this is an earlier run with the same id, or the same run before a resumption. The id of an operation starts with its run's time.

@@ -8,6 +8,7 @@ mod limits;
 mod messages;
 mod rejections;
 mod repairs;
+mod resumptions;
 mod schedules;
 mod starts;
 

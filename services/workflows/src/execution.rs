@@ -362,7 +362,7 @@ impl Inner {
             let entry = &journal[*number];
             let is_queued =
                 self.queued.contains(number) || entry.tickets.iter().any(|it| it.granted_ms.is_none());
-            [if is_queued { "a permit for " } else { "" }, entry.kind.name(), " `", &entry.name, "`"].concat()
+            if is_queued { format!("a permit for {entry}") } else { entry.to_string() }
         };
         let current = || Vec::from_iter(self.open.keys().take(3).map(describe)).join(", ");
         match (&self.blocked, self.failing.first().map(|it| &journal[*it])) {

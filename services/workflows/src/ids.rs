@@ -48,7 +48,7 @@ impl Lineage {
 }
 
 /// The key of an entry that is about to join the journal. Runs of format 1 have none.
-pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u64) -> String {
+pub(crate) fn new_key(head: &Head, journal: &mut Journal, entry: &Entry, lineage: u64) -> String {
     let kind = match entry.kind {
         _ if head.is_format_1() => return String::new(),
         Kind::Step => b's',
@@ -57,15 +57,15 @@ pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u6
         Kind::Undo => b'u',
         _ => return String::new(),
     };
+    // The journal of a resumed run may lack earlier steps like this one, and have later ones.
+    let is_renumbered = head.resumes > 0 && entry.fingerprint == 0 && entry.arguments_hash() != 0;
     let (what, mut earlier) = match entry.arguments_hash() {
         0 => (lineage, 0),
-        // The journal of a resumed run may lack earlier steps like this one, and have later ones.
-        arguments if head.resumes > 0 && entry.fingerprint == 0 => (arguments, 0),
+        arguments if is_renumbered => (arguments, *journal.taken_ordinals(entry)),
         arguments => (arguments, journal.count_like(entry)),
     };
     // A resumed run makes its calls anew. A step keeps its key unless its effect may have been undone.
     let round = if entry.fingerprint == 0 { head.compensated_resumes } else { head.resumes };
-    let digest = |bytes: &[u8]| HEXLOWER.encode(&xxh3_128(bytes).to_be_bytes());
     loop {
         let numbers =
             [head.info.restarts.into(), round.into(), what, earlier as u64, head.nonce.len() as u64];
@@ -76,6 +76,9 @@ pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u6
             key = digest(key.as_bytes());
         }
         if journal.with_key(&key).is_none() {
+            if is_renumbered {
+                *journal.taken_ordinals(entry) = earlier;
+            }
             return key;
         }
         earlier += 1;
@@ -85,6 +88,15 @@ pub(crate) fn new_key(head: &Head, journal: &Journal, entry: &Entry, lineage: u6
 /// Whether the id of a step comes from the number that it had in a run of format 1.
 pub(crate) fn is_numbered(step: &Entry) -> bool {
     step.key.is_empty() || step.key.contains('-')
+}
+
+/// A key for an operation of format 1 that must outlast its number.
+pub(crate) fn key_for_numbered(head: &Head, number: usize, entry: &Entry) -> String {
+    digest(of_operation(head, number, entry).as_bytes())
+}
+
+fn digest(bytes: &[u8]) -> String {
+    HEXLOWER.encode(&xxh3_128(bytes).to_be_bytes())
 }
 
 /// The id of an operation, which no other operation of any run has.

@@ -38,6 +38,8 @@ pub(crate) struct Journal {
     keys: BTreeMap<String, usize>,
     /// How many entries have the same name and arguments, by the hash of those.
     similar: BTreeMap<u64, usize>,
+    /// By the same hash, an ordinal below which all keys are taken.
+    taken_ordinals: BTreeMap<u64, usize>,
     undos: BTreeSet<usize>,
     /// The order of the next outcome.
     pub(crate) next_order: u32,
@@ -152,6 +154,11 @@ impl Journal {
     /// How many entries have the name and the arguments of this one.
     pub(crate) fn count_like(&self, entry: &Entry) -> usize {
         self.similar.get(&likeness(entry)).copied().unwrap_or(0)
+    }
+
+    /// Where the search for a free key of such an entry begins, in a resumed run.
+    pub(crate) fn taken_ordinals(&mut self, entry: &Entry) -> &mut usize {
+        self.taken_ordinals.entry(likeness(entry)).or_default()
     }
 
     /// The forks around an entry, each with the index of its branch, from the innermost.

@@ -1,12 +1,14 @@
 //! Cuts the journal of a failed run back to an operation, so that the run can continue from there. Pure.
 
+mod children;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use self::children::NOT_STARTED;
 use crate::{
     head::Head,
     ids,
     journal::{BranchId, Entry, Journal, Kind, Outcome},
-    stop::Cause,
 };
 
 /// The result of a cut.
@@ -23,6 +25,19 @@ pub(crate) struct Resumption {
     pub(crate) rejected_keys: Vec<String>,
     /// Whether a removed compensation has run.
     pub(crate) is_compensated: bool,
+    /// The new numbers of the children that have to resume too.
+    pub(crate) children: Vec<usize>,
+}
+
+/// Where a run continues.
+#[derive(Clone, Copy)]
+pub(crate) enum Point<'a> {
+    /// At the operations that have failed.
+    Failure,
+    /// At the operation with this name or number.
+    Operation(&'a str),
+    /// Like `Failure`, or else at its beginning if all its effects are compensated. No operator chooses for a child.
+    Harmless,
 }
 
 /// All collections hold the numbers of entries.
@@ -32,31 +47,30 @@ struct Cut<'a> {
     removed: BTreeSet<usize>,
     /// The forks that stay, and run again.
     reopened: BTreeSet<usize>,
+    /// The children that stay, and resume.
+    resumed: BTreeSet<usize>,
 }
 
-/// `from` is the name or the number of an operation. Without it, the run continues at the operations that have failed.
-pub(crate) fn cut(
-    id: &str,
-    head: &Head,
-    journal: &Journal,
-    from: Option<&str>,
-) -> Result<Resumption, String> {
-    let mut branches = BTreeMap::<_, Vec<_>>::new();
-    for number in 0..journal.len() {
-        branches.entry(journal[number].branch).or_default().push(number);
+pub(crate) fn cut(id: &str, head: &Head, journal: &Journal, point: Point<'_>) -> Result<Resumption, String> {
+    let (mut cut, mut from) = (Cut::new(journal), None);
+    if let Point::Operation(name) = point {
+        let number = *from.insert(find(journal, name)?);
+        cut.remove_with_later(number);
+        cut.remove_dependents(number)?;
+    } else {
+        cut.remove_failure(None, 0);
     }
-    let mut cut = Cut { journal, branches, removed: BTreeSet::new(), reopened: BTreeSet::new() };
-    let from = from.map(|from| find(journal, from)).transpose()?;
-    match from {
-        Some(from) => {
-            cut.remove_with_later(from);
-            cut.remove_dependents(from)?;
+    match (cut.check_compensations(), point) {
+        (Err(_), Point::Harmless) => {
+            if let Some(number) = children::first_uncompensated(journal) {
+                return Err(format!("its compensations have run, but {} has none", journal[number]));
+            }
+            cut.remove_from(None, 0);
         }
-        None => cut.remove_failure(None, 0),
+        (checked, _) => checked?,
     }
-    cut.check_compensations()?;
     cut.check_children(id)?;
-    cut.apply(head, from)
+    cut.apply(id, head, from)
 }
 
 fn find(journal: &Journal, from: &str) -> Result<usize, String> {
@@ -73,7 +87,16 @@ fn find(journal: &Journal, from: &str) -> Result<usize, String> {
     }
 }
 
-impl Cut<'_> {
+impl<'a> Cut<'a> {
+    fn new(journal: &'a Journal) -> Self {
+        let mut branches = BTreeMap::<_, Vec<_>>::new();
+        for number in 0..journal.len() {
+            branches.entry(journal[number].branch).or_default().push(number);
+        }
+        let (removed, reopened, resumed) = Default::default();
+        Self { journal, branches, removed, reopened, resumed }
+    }
+
     fn entries(&self, branch: BranchId) -> Vec<usize> {
         self.branches.get(&branch).cloned().unwrap_or_default()
     }
@@ -136,6 +159,10 @@ impl Cut<'_> {
         });
         match cancelled.or(failed) {
             Some(&fork) if matches!(journal[fork].kind, Kind::All | Kind::Race) => self.reopen(fork, None),
+            Some(&child) if children::may_have_started(&journal[child]) => {
+                self.resumed.insert(child);
+                self.remove_from(branch, child + 1);
+            }
             Some(&number) => self.remove_from(branch, number),
             None => {}
         }
@@ -205,7 +232,7 @@ impl Cut<'_> {
         for number in (0..self.journal.len()).filter(|number| self.is_removed(*number)) {
             let entry = &self.journal[number];
             if let (Some(child), Some(Outcome::Value(_))) = (&entry.child, &entry.outcome)
-                && (child.has_own_id || (entry.key.is_empty() && !looks_derived(&child.id, run, &entry.name)))
+                && children::has_own_id(run, entry)
             {
                 return Err(format!(
                     "{entry} (number {number}) has completed with the id {:?}, which cannot run again; resume from a \
@@ -220,7 +247,7 @@ impl Cut<'_> {
     /// A removed step of format 1 that may have had its effect, as an open entry that keeps its id.
     fn numbered_step(&self, head: &Head, number: usize) -> Result<Option<Entry>, String> {
         let entry = &self.journal[number];
-        if entry.kind != Kind::Step || !ids::is_numbered(entry) || is_rejected(entry) {
+        if entry.kind != Kind::Step || !ids::is_numbered(entry) || entry.is_rejected() {
             return Ok(None);
         }
         let earlier = self.branches[&entry.branch].iter().take_while(|it| **it < number).last();
@@ -238,7 +265,7 @@ impl Cut<'_> {
         ))
     }
 
-    fn apply(self, head: &Head, from: Option<usize>) -> Result<Resumption, String> {
+    fn apply(self, id: &str, head: &Head, from: Option<usize>) -> Result<Resumption, String> {
         let (old, mut numbers) = (self.journal, BTreeMap::new());
         let is_compensated = (0..old.len()).any(|it| old[it].kind == Kind::Undo && self.is_removed(it));
         let mut resumption = Resumption { is_compensated, ..Resumption::default() };
@@ -249,6 +276,9 @@ impl Cut<'_> {
                 let open = if is_compensated { None } else { self.numbered_step(head, number)? };
                 let Some(open) = open else { continue };
                 entry = open;
+            } else if self.resumed.contains(&number) {
+                children::reopen(id, head, number, &mut entry);
+                resumption.children.push(resumption.journal.len());
             }
             if entry.kind == Kind::Step && entry.key.is_empty() {
                 // Its number may change.
@@ -281,20 +311,10 @@ impl Resumption {
             (Kind::Signal, Some(Outcome::Value(_))) if !(entry.puts_back && entry.is_released) => {
                 self.signals.push(entry);
             }
-            (Kind::Step, _) if is_rejected(&entry) && !ids::is_numbered(&entry) => {
+            (Kind::Step, _) if entry.is_rejected() && !ids::is_numbered(&entry) => {
                 self.rejected_keys.push(entry.key);
             }
             _ => {}
         }
     }
-}
-
-/// Commit cc31c7e8 has not recorded whether the code has chosen the id of a child.
-fn looks_derived(child: &str, run: &str, name: &str) -> bool {
-    let after_run = child.strip_prefix(run).and_then(|rest| rest.split_once('/'));
-    after_run.is_some_and(|(_restarts, rest)| rest.starts_with(name))
-}
-
-fn is_rejected(step: &Entry) -> bool {
-    matches!(&step.outcome, Some(Outcome::Stopped(stop)) if stop.cause == Cause::Permanent)
 }

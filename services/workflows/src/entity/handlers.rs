@@ -115,6 +115,11 @@ impl Runs for RunState {
         self.add_grants(cx, limiter, tickets);
         Ok(())
     }
+
+    async fn resume_child(&mut self, cx: &Context, parent: Parent) -> Result<(), Status> {
+        require_node(cx)?;
+        self.resume_for_parent(cx, parent).await
+    }
 }
 
 impl RunState {

@@ -1,23 +1,19 @@
-//! What operators do to a run: cancel, terminate, retry, skip and resume it.
+//! What operators do to a run: cancel, terminate, retry and skip.
 
 use std::{sync::Arc, time::Duration};
 
 use qmesh::{Code, Context, Status};
 
-use super::{RunState, cancel_children, rejections::ended, send_exchanges, write_messages};
+use super::{RunState, cancel_children, rejections::ended, send_exchanges};
 use crate::{
     contract::{RunInfo, RunStatus},
     execution::Execution,
-    head::{Head, History},
-    instances, journal,
-    resumption::{self, Resumption},
-    schedule, tickets, value,
+    head::Head,
+    tickets, value,
 };
 
 /// While a run is cancelled or compensating, `skip` gives up an attempt that has been in progress for this long.
 const SKIPPABLE_AFTER: Duration = Duration::from_secs(10);
-/// Maximum permanently failed steps that a resumed run remembers.
-const REJECTED_KEYS_MAX: usize = 10_000;
 
 impl RunState {
     pub(super) fn cancel_run(&mut self, cx: &Context) -> Result<(), Status> {
@@ -102,63 +98,6 @@ impl RunState {
             execution.notify();
             self.save(cx);
         }
-        Ok(())
-    }
-
-    pub(super) async fn resume_run(&mut self, cx: &Context, from: Option<&str>) -> Result<(), Status> {
-        self.save(cx);
-        let refusal = |why| {
-            Status::new(Code::FailedPrecondition, format!("the run {:?} cannot resume: {why}", cx.key()))
-        };
-        let mut head = self.head(cx)?.clone();
-        if head.info.status != RunStatus::Failed {
-            return Err(refusal(format!("it is {}, not failed", head.info.status)));
-        }
-        if let Some(parent) =
-            head.parent.as_ref().filter(|parent| !parent.id.starts_with(schedule::KEY_PREFIX))
-        {
-            return Err(refusal(format!(
-                "its parent has its failure; resume {:?} of {}",
-                parent.id, parent.workflow
-            )));
-        }
-        if instances::any_needs_format_1(cx) {
-            return Err(refusal(
-                "an instance of the workflow could not read it; upgrade qmesh on all".to_owned(),
-            ));
-        }
-        let rows = cx.rows().await.map_err(|failure| Status::new(Code::Unavailable, failure.detail()))?;
-        let mut history = History::read(&head, &rows).map_err(|why| Status::new(Code::DataLoss, why))?;
-        let Resumption {
-            journal,
-            signals,
-            reclaimed_signals,
-            untaken_signals,
-            rejected_keys,
-            is_compensated,
-        } = resumption::cut(cx.key(), &head, &history.journal, from).map_err(refusal)?;
-        signals.iter().for_each(|signal| history.inbox.put_back(signal));
-        if let Some(taken) = reclaimed_signals.iter().find(|signal| !history.inbox.reclaim(signal)) {
-            return Err(refusal(format!(
-                "{taken} was put back and taken again; resume from its fork or earlier"
-            )));
-        }
-        head.rejected_keys.extend(rejected_keys);
-        head.resumes = head.resumes.saturating_add(1);
-        if is_compensated || head.rejected_keys.len() > REJECTED_KEYS_MAX {
-            // All steps get new keys.
-            head.compensated_resumes = head.resumes;
-            head.rejected_keys.clear();
-        }
-        (journal.len()..head.entries).for_each(|number| cx.delete_row(&journal::row(number)));
-        history.journal = journal;
-        history.journal.take_changed_rows().for_each(|(id, row)| cx.put_row(&id, &row));
-        write_messages(cx, &mut head, std::mem::take(&mut history.inbox.changes));
-        head.convert_to_format_2();
-        head.reopen(history.journal.len(), value::unix_ms(cx.node_ref().now()));
-        untaken_signals.iter().for_each(|name| head.info.add_untaken(name));
-        self.run = Some(head);
-        self.launch(cx, history);
         Ok(())
     }
 

@@ -96,7 +96,7 @@ impl RunState {
         if let Some(head @ Head { parent: Some(earlier), .. }) = self.ended() {
             // A child may outlast its parent, whose id then starts another run. A resumed parent replaces only the
             // children that have not completed.
-            let is_kept = earlier.nonce() == parent.nonce() && head.info.status == RunStatus::Completed;
+            let is_kept = earlier.is_same_run(&parent) && head.info.status == RunStatus::Completed;
             if earlier.precedes(&parent) && !is_kept {
                 self.make_room(cx, &input).await?;
             } else if *earlier == parent {

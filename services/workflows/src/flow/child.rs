@@ -68,13 +68,13 @@ impl Flow {
             Entry { fingerprint, ..Entry::new(Kind::Child, name) },
         );
         let operation = {
-            let (head, journal) = (&self.execution.head, &self.execution.inner.lock().history.journal);
+            let (head, journal) = (&self.execution.head, &mut self.execution.inner.lock().history.journal);
             entry.key = ids::new_key(head, journal, &entry, 0);
             ids::of_operation(head, journal.len(), &entry)
         };
         entry.call = Some(self.child_start(workflow, &id, input, operation)?.into());
         Ok(Entry {
-            child: Some(ChildRun { workflow: workflow.to_owned(), id, is_cancelled: false, has_own_id }),
+            child: Some(ChildRun { workflow: workflow.to_owned(), id, has_own_id, ..ChildRun::default() }),
             ..entry
         })
     }

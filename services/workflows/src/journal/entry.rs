@@ -9,7 +9,10 @@ use qmesh::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{stop::Stop, tickets::Ticket};
+use crate::{
+    stop::{Cause, Stop},
+    tickets::Ticket,
+};
 
 /// The number of the entry that has started a branch, and the branch's index. `None` is the function itself.
 pub(crate) type BranchId = Option<(usize, usize)>;
@@ -133,7 +136,7 @@ pub(crate) enum Outcome {
     Failure(Failure),
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ChildRun {
     pub(crate) workflow: String,
     pub(crate) id: String,
@@ -141,6 +144,9 @@ pub(crate) struct ChildRun {
     /// Whether the code has chosen the id.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) has_own_id: bool,
+    /// Whether it had started when its parent was resumed. The entry's call then resumes it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_resumed: bool,
 }
 
 // === impl Entry, Outcome, Kind ===
@@ -158,6 +164,11 @@ impl Entry {
     /// Whether the function waits for its outcome.
     pub(crate) const fn is_awaited(&self) -> bool {
         !matches!(self.kind, Kind::Undo | Kind::Clock | Kind::Mark | Kind::Patch)
+    }
+
+    /// Whether it has failed permanently.
+    pub(crate) fn is_rejected(&self) -> bool {
+        matches!(&self.outcome, Some(Outcome::Stopped(stop)) if stop.cause == Cause::Permanent)
     }
 
     /// The hash of the arguments of a step, call, child or compensation. 0 if they are unknown.
@@ -204,24 +215,6 @@ impl Outcome {
     }
 }
 
-impl Kind {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Step => "step",
-            Self::Call => "call",
-            Self::Sleep => "sleep",
-            Self::Signal => "signal",
-            Self::Child => "child",
-            Self::All => "all",
-            Self::Race => "race",
-            Self::Undo => "undo",
-            Self::Clock => "clock",
-            Self::Mark => "mark",
-            Self::Patch => "patch",
-        }
-    }
-}
-
 impl fmt::Display for Entry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} `{}`", self.kind, self.name)
@@ -230,7 +223,7 @@ impl fmt::Display for Entry {
 
 impl fmt::Display for Kind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        self.serialize(f)
     }
 }
 

@@ -4,15 +4,17 @@ use std::{collections::BTreeSet, env, fs, future::ready};
 
 use bytes::Bytes;
 use data_encoding::BASE64;
+use futures_util::FutureExt as _;
 use qmesh::Codec;
 use qmesh_workflows::{Flow, RunStatus, Stop, testing::replay};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     faults::place,
-    fixture::{MAIN, Notes, Site, end, ledger, refused, simulate, until},
+    fixture::{CHILD, MAIN, Notes, SECOND, Site, end, ledger, refused, simulate, until},
     order,
 };
 
@@ -76,6 +78,50 @@ fn a_failed_step_of_format_1_keeps_its_id_when_its_run_is_resumed() {
         }
         assert_eq!(end(&run).await, "done");
         assert_eq!(*site.notes.lock(), ["18bcfe56a3b9fb4ed834d0bcc4d-0-2"; 3]);
+    });
+}
+
+#[test]
+fn the_steps_and_children_of_format_1_keep_their_ids_when_a_resumption_renumbers_them() {
+    async fn fork(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        flow.now("ordered").await;
+        flow.call("reserve", ledger(flow).add("reserve")).await?;
+        let rejected = async |flow: &mut Flow| {
+            // This step precedes `charge` in the journal, and fails while that runs.
+            let notes = flow.dependency::<Notes>();
+            let step = flow.step("check", |_| {
+                let is_first = notes.lock().is_empty();
+                sleep(3 * SECOND).map(move |()| if is_first { Err(Stop::permanent("down")) } else { Ok(()) })
+            });
+            step.await
+        };
+        let charge = async |flow: &mut Flow| {
+            flow.sleep("later", 3 * SECOND / 2).await?;
+            let notes = flow.dependency::<Notes>();
+            let step = flow.step("charge", |attempt| {
+                let is_repeat = notes.lock().iter().any(|note| note.starts_with("charge"));
+                notes.lock().push(format!("charge: {attempt}"));
+                sleep(5 * SECOND).map(move |()| if is_repeat { Ok(()) } else { Err("no response") })
+            });
+            step.await
+        };
+        let child = async |flow: &mut Flow| flow.child("ship", CHILD, &0).await;
+        let others = async |flow: &mut Flow| flow.join("others", charge, child).await;
+        flow.join("all", rejected, others).await.map(|_| "done".to_owned())
+    }
+    async fn ship(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        flow.call("ship", ledger(flow).add("ship")).await?;
+        flow.sleep("transit", 5 * SECOND).await.map(|()| String::new())
+    }
+    simulate(async || {
+        let site = Site::new(1, 0, || vec![MAIN.server(fork), CHILD.server(ship)]).await;
+        site.restore(backup_of_the_waiting_run(2)).await;
+        let run = MAIN.run(site.caller(), "b");
+        assert_eq!(end(&run).await, "error: down");
+        run.resume(None).await.unwrap();
+        assert_eq!(end(&run).await, "done");
+        assert_eq!(site.lines("b").await, ["ship"]);
+        assert_eq!(site.keys()["charge"].len(), 1);
     });
 }
 

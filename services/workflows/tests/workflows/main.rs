@@ -17,6 +17,7 @@ mod order;
 mod properties;
 mod repairs;
 mod replays;
+mod resumed_children;
 mod resumption;
 mod schedules;
 mod search;

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use crate::fixture::{CHILD, MAIN, Notes, SECOND, Site, effect, end, ledger, refused, simulate, until};
 
 /// A step that notes the effect `fragile`, and fails if it is the first to do so.
-async fn fails_once(flow: &mut Flow, error: Stop) -> Result<String, Stop> {
+pub(crate) async fn fails_once(flow: &mut Flow, error: Stop) -> Result<String, Stop> {
     let notes = flow.dependency::<Notes>();
     let step = flow.step("fragile", |attempt: Attempt| {
         let is_repeat = notes.lock().iter().any(|note| note.starts_with("fragile"));
@@ -23,7 +23,7 @@ async fn fails_once(flow: &mut Flow, error: Stop) -> Result<String, Stop> {
 }
 
 /// The effects so far, without their keys.
-fn effects(site: &Site) -> String {
+pub(crate) fn effects(site: &Site) -> String {
     let notes = site.notes.lock().clone();
     Vec::from_iter(notes.iter().map(|note| note.split_once(": ").unwrap().0)).join(" ")
 }
@@ -123,7 +123,7 @@ fn a_resumed_run_takes_its_signals_again_in_their_order() {
 }
 
 #[test]
-fn a_resumed_parent_replaces_only_the_child_that_failed() {
+fn a_resumed_parent_resumes_only_the_child_that_failed() {
     async fn parent(flow: &mut Flow, _: u32) -> Result<String, Stop> {
         flow.child("good", CHILD, &0).await?;
         flow.child("bad", CHILD, &1).await
@@ -250,7 +250,7 @@ fn equal_steps_keep_their_keys() {
 }
 
 #[test]
-fn children_with_their_own_ids_are_replaced_with_a_failed_parent_but_not_on_their_own() {
+fn children_with_their_own_ids_resume_with_a_failed_parent_but_do_not_complete_again() {
     async fn parent(flow: &mut Flow, _: u32) -> Result<String, Stop> {
         let id = flow.id();
         flow.child("good", CHILD, &0).id(&format!("good-{id}")).await?;

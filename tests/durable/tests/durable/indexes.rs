@@ -41,15 +41,16 @@ async fn an_entity_with_too_many_values_is_named_until_it_is_repaired() {
     let indexed = move || server().index_each("tag", |tags| 0..tags.0);
     let mesh = Mesh::builder().nodes(2).furnish(move |_, node| node.serve(indexed())).build().await;
     let crowded = mesh.client::<TaggedClient>(0).by_key("crowded");
-    // The searches that have failed are a finding of their own.
-    let blocked_indexes = async || {
+    // Returns the findings about failed searches, and the others.
+    let diagnose = async || {
         let findings = mesh.node(0).diagnose().await.findings;
-        Vec::from_iter(findings.into_iter().filter(|finding| finding.kind != "failing_calls"))
+        findings.into_iter().partition::<Vec<_>, _>(|finding| finding.kind == "failing_calls")
     };
     // The entity is inactive at first, and then active.
-    for _ in 0..2 {
+    for has_searched in [false, true] {
         sleep(SETTLING).await;
-        let findings = blocked_indexes().await;
+        let (failed_searches, findings) = diagnose().await;
+        assert_eq!(failed_searches.len(), usize::from(has_searched), "{failed_searches:?}");
         let names_it = |text: &str| text.contains("crowded") && text.contains("change or delete");
         assert!(!findings.is_empty());
         assert!(findings.iter().all(|finding| names_it(&format!("{finding:?}"))), "{findings:?}");
@@ -64,5 +65,5 @@ async fn an_entity_with_too_many_values_is_named_until_it_is_repaired() {
     crowded.set_tags(1).await.unwrap();
     sleep(SETTLING).await;
     assert_eq!(mesh.client::<TaggedClient>(0).find("tag", 0).page(10).await.unwrap(), ["crowded"]);
-    assert_eq!(blocked_indexes().await, []);
+    assert_eq!(diagnose().await.1, []);
 }
