@@ -92,6 +92,7 @@ fn route(
     let spec = RouteSpec {
         service: service.into(),
         codec,
+        contract: &[],
         // Without a contract, treat all methods as idempotent on this side, so that only the service's
         // declaration counts.
         idempotent: vec![true; methods.len()],

@@ -53,6 +53,8 @@ pub(crate) struct RouteSpec {
     pub(crate) service: Arc<str>,
     /// The preferred codec. [`Route::codec`] falls back to an older one for nodes that do not support it.
     pub(crate) codec: Codec,
+    /// Empty for a caller without a contract.
+    pub(crate) contract: &'static [Method],
     pub(crate) methods: Vec<OpenMethod>,
     /// For each method, whether the contract declares it idempotent.
     pub(crate) idempotent: Vec<bool>,

@@ -60,9 +60,9 @@ pub(crate) fn route_of(
     guest: Option<Caller>,
 ) -> Arc<Route> {
     let routes = routes_of(node);
-    let requested = methods::to_request(contract);
-    let idempotent: Vec<_> = contract.iter().map(|method| method.idempotent).collect();
-    let is_same = |known: &Route| known.spec.methods == requested && known.spec.idempotent == idempotent;
+    // A program may create a client for each call, so the usual case compares only an address.
+    let is_same =
+        |known: &Route| std::ptr::eq(known.spec.contract, contract) || known.spec.contract == contract;
     let guest_key = guest.as_ref().map(|guest| (guest.id(), guest.to_string()));
     let key = RouteKey { service: service.into(), codec, target, guest: guest_key };
     let (table, unused_max) = match (target, &guest) {
@@ -76,8 +76,9 @@ pub(crate) fn route_of(
     let spec = RouteSpec {
         service: Arc::clone(&key.service),
         codec,
-        methods: requested.clone(),
-        idempotent: idempotent.clone(),
+        contract,
+        methods: methods::to_request(contract),
+        idempotent: contract.iter().map(|method| method.idempotent).collect(),
         guest,
         target,
     };
