@@ -121,7 +121,10 @@ impl Context {
                     "a reminder's name has at most {REMINDER_NAME_BYTES_MAX} bytes"
                 )));
             } else if !has_job {
-                let why = format!("the reminder has no job; add `.reminder({:?}, …)`", job_name(name));
+                let why = match job_name(name) {
+                    job if service.is_raw => format!("the reminder has no handler; add one named {job:?}"),
+                    job => format!("the reminder has no job; add `.reminder({job:?}, …)`"),
+                };
                 effects.mistake = Some(Mistake::invalid(why));
             }
             let now = service.now();

@@ -29,6 +29,8 @@ const INDEXED_VALUES_MAX: usize = 1024;
 pub(super) const SCHEDULE_MARK: char = '@';
 /// The reminder with which an operator requests the program's deletion job.
 pub(super) const DELETION: &str = "qmesh-deletion";
+/// Why a state that awaits its migration has no indexed values yet.
+pub(super) const AWAITS_MIGRATION: &str = "its state has not been migrated yet";
 
 /// The state of a durable entity. Derive `Serialize`, `Deserialize` and `Describe`.
 #[diagnostic::on_unimplemented(
@@ -46,6 +48,11 @@ pub(super) trait Stored: Sized + Send + 'static {
     fn decode(bytes: &[u8]) -> Result<Self, BadArguments>;
     /// The JSON Schema, without names and documentation, which are not stored.
     fn shape() -> serde_json::Value;
+
+    /// Whether it has an older version, which only a turn can migrate.
+    fn awaits_migration(&self) -> bool {
+        false
+    }
 }
 
 impl<S: State> Stored for S {
@@ -128,6 +135,9 @@ impl<S: Stored> Definition<S> {
             None if version > current => {
                 return Err(format!("it has version {version}, and this program reads up to {current}"));
             }
+            None if self.described.is_some() => {
+                return Err(format!("it has version {version}; add a migration from that version"));
+            }
             None => return Err(format!("it has version {version}; add `.migrate({version}, …)`")),
         };
         decoded.map_err(|why| {
@@ -141,6 +151,9 @@ impl<S: Stored> Definition<S> {
     pub(super) fn terms(&self, state: &S) -> Result<BTreeSet<String>, Mistake> {
         let mut all = BTreeSet::new();
         for (name, index) in self.indexes.iter() {
+            if state.awaits_migration() {
+                return Err(Mistake::invalid(AWAITS_MIGRATION.to_owned()));
+            }
             let values = catch_unwind(AssertUnwindSafe(|| index(state)))
                 .map_err(|_panic| Mistake::invalid(format!("the index {name:?} panicked")))?;
             all.extend(values.iter().map(|value| terms::of_value(name, value)));

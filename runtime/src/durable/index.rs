@@ -12,7 +12,9 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::{
+    definition::AWAITS_MIGRATION,
     record::Record,
+    scanner,
     service::{Service, rewrite, unavailable},
     store::{Action, Applied, StoreError, Table},
     terms::{self, COVERAGE},
@@ -43,10 +45,12 @@ pub(super) async fn find(
 ) -> Result<Vec<String>, Status> {
     let Service { name, indexes, status, node, .. } = service;
     if !indexes.iter().any(|it| it == index) {
-        let why = format!(
-            "{name} on {} has no index {index:?}, only {indexes:?}; add `.index({index:?}, …)` to its server",
-            node.name()
-        );
+        let remedy = if service.is_raw {
+            "add it to the entity's indexes".to_owned()
+        } else {
+            format!("add `.index({index:?}, …)` to its server")
+        };
+        let why = format!("{name} on {} has no index {index:?}, only {indexes:?}; {remedy}", node.name());
         return Err(Status::new(Code::NotFound, why));
     }
     if !(1..=FOUND_MAX).contains(&limit) {
@@ -158,6 +162,7 @@ async fn find_unindexed(
             if let Ok(record) = Record::of(&key, table.read(&key).await?.as_deref())
                 && (service.is_readable)(service, &record)
                 && let Err(why) = (service.terms_of)(service, &record)
+                && why != AWAITS_MIGRATION
             {
                 unindexed.insert(key, events::why(why));
             }
@@ -176,11 +181,15 @@ async fn backfill_one(service: &Service, key: Arc<str>) -> Result<(), StoreError
     });
     let Some(claim) = claim else { return Ok(()) };
     let Applied::Claimed(token, stored) = claim.await? else { return Ok(()) };
+    let mut awaits_migration = false;
     let write = Record::of(&key, stored.as_deref()).and_then(|mut record| {
         match complete(service, &key, &mut record) {
             Ok(_) => rewrite(&record).map(Some).map_err(|status| status.message),
-            // An index fails, which `find_unindexed` reports.
-            Err(_) if (service.is_readable)(service, &record) => Ok(None),
+            // Otherwise an index fails, which `find_unindexed` reports.
+            Err(why) if (service.is_readable)(service, &record) => {
+                awaits_migration = why == AWAITS_MIGRATION;
+                Ok(None)
+            }
             Err(why) => Err(why),
         }
     });
@@ -193,5 +202,9 @@ async fn backfill_one(service: &Service, key: Arc<str>) -> Result<(), StoreError
         }
     };
     drop(service.queue.run(&key, Action::Release(token)));
+    if awaits_migration {
+        // If the request is refused, the next round repeats it.
+        scanner::request_wake(service, &key);
+    }
     written
 }

@@ -112,6 +112,9 @@ pub(super) async fn run_reminders<S: Stored>(entity: &Arc<Entity>, state: &mut S
             Some(job) => {
                 cancel.run_until_cancelled(span.within(entity.gate.within(job.job.run(state, cx)))).await
             }
+            None if entity.service.is_raw => {
+                Some(Err("this program has no handler for it; add one".to_owned()))
+            }
             None => Some(Err("this program has no job for it; add one with `.reminder`".to_owned())),
         };
         // An operator has cancelled the job, so its changes are dropped with the turn.

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use super::{
-    definition::Stored,
+    definition::{Schedule, Stored},
     entity::Effects,
-    server::{add_reminder, definition},
+    server::{add_index, add_reminder, add_schedule, definition},
     store::Store,
 };
 use crate::{
@@ -37,6 +37,12 @@ pub trait RawEntities: Send + Sync + 'static {
 
     /// Runs the [reminder](Context::reminder) that is due. An error commits nothing, and the reminder runs again.
     fn remind<'a>(&'a self, cx: &'a Context, state: &'a mut RawState) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Replaces a state of an older version when its entity is activated, if the service has an
+    /// [index](Server::raw_index). Until it has, that index is incomplete.
+    fn migrate<'a>(&'a self, _cx: &'a Context, _state: &'a mut RawState) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// The state of one entity of a [durable raw service](RawServer::durable), in [`Codec::Exact`].
@@ -99,6 +105,34 @@ impl RawServer {
     }
 }
 
+impl Server<RawContract, RawState> {
+    /// Like [`index_each`](Self::index_each). `values` gets a state of the current version. This sets the
+    /// [`started`](Self::started) job, which [migrates](RawEntities::migrate) older ones.
+    #[must_use]
+    pub fn raw_index(
+        mut self,
+        name: &str,
+        values: impl Fn(&Bytes) -> Vec<String> + Send + Sync + 'static,
+    ) -> Self {
+        let index = Box::new(move |state: &RawState| state.get().map(&values).unwrap_or_default());
+        add_index(definition(&mut self), name, index);
+        self.started(migrate)
+    }
+
+    /// Like [`schedule`](Self::schedule). [`RawEntities::remind`] runs it, as the reminder `@NAME TIMES`.
+    #[must_use]
+    pub fn raw_schedule(mut self, name: &str, schedule: impl Schedule) -> Self {
+        add_schedule(definition(&mut self), name, Box::new(schedule), NamedJob::new(remind));
+        self
+    }
+}
+
+async fn migrate(state: &mut RawState, cx: &Context) {
+    if state.awaits_migration() {
+        handler(cx).migrate(cx, state).await;
+    }
+}
+
 fn handler(cx: &Context) -> &dyn RawEntities {
     &**cx.dependency::<Arc<dyn RawEntities>>()
 }
@@ -130,6 +164,10 @@ impl Stored for RawState {
 
     fn shape() -> serde_json::Value {
         true.into()
+    }
+
+    fn awaits_migration(&self) -> bool {
+        self.older_version.is_some()
     }
 }
 

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use super::{
     admin,
     catalog::Catalog,
-    definition::{DELETION, Definition, SCHEDULE_MARK, Schedule, Stored},
+    definition::{DELETION, Definition, Index, SCHEDULE_MARK, Schedule, Stored},
     derives::DerivesSerdeAndDescribe,
     gated::Gated,
     guard::{StoreGuard, StoreId},
@@ -92,12 +92,8 @@ impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
     /// [singleton](Self::singleton).
     #[must_use]
     pub fn schedule(mut self, schedule: impl Schedule, job: impl for<'a> Job<'a, S> + 'static) -> Self {
-        let (definition, job) = (definition(&mut self), NamedJob::new(job));
-        let name = format!("{SCHEDULE_MARK}{} {}", job.name, schedule.name());
-        if definition.jobs.insert(name.clone(), job).is_some() {
-            definition.mistake = Some(format!("two jobs have the schedule {name:?}; merge them"));
-        }
-        definition.schedules.insert(name, Box::new(schedule));
+        let job = NamedJob::new(job);
+        add_schedule(definition(&mut self), job.name, Box::new(schedule), job);
         self
     }
 
@@ -138,16 +134,8 @@ impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
         name: &str,
         values: impl Fn(&S) -> V + Send + Sync + 'static,
     ) -> Self {
-        let Definition { indexes, mistake, .. } = definition(&mut self);
         let index = Box::new(move |state: &S| values(state).into_iter().map(|it| it.to_string()).collect());
-        let is_valid = (1..=INDEX_NAME_BYTES_MAX).contains(&name.len())
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        if indexes.insert(name.to_owned(), index).is_some() || !is_valid || indexes.len() > INDEXES_MAX {
-            *mistake = Some(format!(
-                "the index {name:?}: a service has up to {INDEXES_MAX} indexes, with distinct names of 1 to \
-                 {INDEX_NAME_BYTES_MAX} letters, digits and `_`"
-            ));
-        }
+        add_index(definition(&mut self), name, index);
         self
     }
 
@@ -191,6 +179,34 @@ fn durable_part<C: Serve<S>, S: Stored>(server: &mut Server<C, S>) -> &mut Durab
     server.extension::<Durable<S>>(new, start)
 }
 
+pub(super) fn add_schedule<S>(
+    definition: &mut Definition<S>,
+    name: &str,
+    schedule: Box<dyn Schedule>,
+    job: NamedJob<S>,
+) {
+    let name = format!("{SCHEDULE_MARK}{name} {}", schedule.name());
+    if definition.jobs.insert(name.clone(), job).is_some() {
+        definition.mistake = Some(format!("two jobs have the schedule {name:?}; merge them"));
+    }
+    definition.schedules.insert(name, schedule);
+}
+
+pub(super) fn add_index<S>(
+    Definition { indexes, mistake, .. }: &mut Definition<S>,
+    name: &str,
+    index: Index<S>,
+) {
+    let is_valid = (1..=INDEX_NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if indexes.insert(name.to_owned(), index).is_some() || !is_valid || indexes.len() > INDEXES_MAX {
+        *mistake = Some(format!(
+            "the index {name:?}: a service has up to {INDEXES_MAX} indexes, with distinct names of 1 to \
+             {INDEX_NAME_BYTES_MAX} letters, digits and `_`"
+        ));
+    }
+}
+
 pub(super) fn add_reminder<S>(definition: &mut Definition<S>, name: &str, job: NamedJob<S>) {
     if name.is_empty() || name.contains(['/', SCHEDULE_MARK]) {
         definition.mistake = Some(format!("the reminder {name:?} needs a name without `/` and `@`"));
@@ -222,6 +238,7 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         version: definition.version(),
         reminders: definition.jobs.keys().cloned().collect(),
         indexes: definition.indexes.keys().cloned().collect(),
+        is_raw: definition.described.is_some(),
         terms_of: jobs::terms_of::<S>,
         scope_of,
         definition: Arc::new(definition),

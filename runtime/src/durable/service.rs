@@ -51,6 +51,8 @@ pub(super) struct Service {
     /// The names of those indexes, sorted.
     pub(super) indexes: Vec<String>,
     pub(super) scope_of: Option<ScopeOf>,
+    /// Whether the service is raw, so that its program may be in any language.
+    pub(super) is_raw: bool,
     /// The names that have a reminder job.
     pub(super) reminders: Vec<String>,
     pub(super) status: Arc<StoreStatus>,

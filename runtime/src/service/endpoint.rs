@@ -254,7 +254,7 @@ impl Endpoint {
         let mut failure = Failure::unanswered_in_time();
         if let Some(BlockingCall { method, since, runs: true }) = self.blocking_call() {
             let ms = since.elapsed().as_millis();
-            failure.add(&format!("`{method}` takes `&mut self` and has blocked the service for {ms} ms"));
+            failure.add(&format!("`{method}` is exclusive, and has blocked the service for {ms} ms"));
         }
         failure
     }
@@ -303,7 +303,7 @@ impl Endpoint {
 fn would_deadlock(service: &str, caller: &str, called: &str, exclusive: &str) -> Failure {
     let detail = format!(
         "the service would wait for itself: {service}/{caller} waits for {service}/{called}, which cannot start before \
-         {caller} has finished, because `{exclusive}` takes `&mut self`; call the method on `self` instead"
+         {caller} has finished, because `{exclusive}` is exclusive; call the method directly, without a client"
     );
     Failure::not_sent(Reason::TooManyHops, detail)
 }

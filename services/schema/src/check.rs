@@ -169,7 +169,10 @@ impl Findings {
         let mut add = |change: &str| self.add("stored state", change, Impact::old(Clients::ALL));
         let Some(new) = new else { return add("is no longer durable") };
         if new.version == old.version && new.shape != old.shape {
-            add(&format!("changes its shape without `.migrate({}, …)`", old.version));
+            add(&format!(
+                "changes its shape without a migration from version {0} (Rust: `.migrate({0}, …)`)",
+                old.version
+            ));
         }
         for version in old.migrates.iter().chain([&old.version]) {
             if *version != new.version && !new.migrates.contains(version) {

@@ -19,7 +19,7 @@ use crate::{
         raw::{OwnError, RawAnswer, RawBody, RawError},
         stream::Receiver,
     },
-    client::{CallOptions, DeferredCall, Route, routing::selection::Selection},
+    client::{CallOptions, DeferredCall, Route, StoredCall, routing::selection::Selection},
     codec::{Codec, Json},
     contract::Reference,
     node::{NodeInner, Target},
@@ -154,6 +154,15 @@ impl RawClient {
     pub const fn fail_fast(mut self) -> Self {
         self.1.fails_fast = true;
         self
+    }
+
+    /// Like [`Storable::store`](crate::durable::Storable::store). The client must be the
+    /// [node's own](crate::NodeRef::raw_client), with [`Codec::Exact`] or Protobuf.
+    ///
+    /// # Errors
+    /// The call could never be sent, or the client selects one instance.
+    pub fn store(&self, request: RawRequest) -> Result<StoredCall, Failure> {
+        self.defer(request).map(StoredCall)
     }
 
     /// Turns a request into a call for an outbox.

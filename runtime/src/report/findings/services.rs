@@ -75,7 +75,7 @@ pub(super) fn instances(mesh_reports: &MeshReports) -> Vec<Finding> {
 fn advice_if_busy(queue: &ServiceLoad) -> String {
     match &queue.running {
         Some(method) if queue.running_ms >= OLDEST_MS => format!(
-            "all calls wait for `{method}`, which takes `&mut self` and has run for {}: `qmesh top` shows what it waits for; \
+            "all calls wait for `{method}`, which is exclusive and has run for {}: `qmesh top` shows what it waits for; \
              services that call each other in a cycle wait for ever, even on different nodes",
             duration_ms(queue.running_ms)
         ),

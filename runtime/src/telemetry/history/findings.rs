@@ -151,7 +151,7 @@ impl State {
             let key = key_phrase(shows_keys(service).then_some(&**key));
             let what =
                 format!("{key} of {service} on {node} is hot: its calls wait up to {}", duration(*wait_ms));
-            let advice = "an entity runs one `&mut self` call at a time: make these calls faster, or spread them over more keys";
+            let advice = "an entity runs one exclusive call at a time: make these calls faster, or spread them over more keys";
             Finding::warning(HOT_KEY, format!("{service} on {node}"), what, advice)
         };
         hottest.into_values().map(finding).collect()
