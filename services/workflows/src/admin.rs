@@ -80,11 +80,11 @@ pub(crate) trait Admin {
 }
 
 pub(crate) fn server(
-    workflow: &'static str,
+    workflow: &Arc<str>,
     catalog: Arc<Catalog<RunState>>,
     settings: Arc<Settings>,
 ) -> Server<AdminContract, Stored> {
-    let stored = Stored { workflow, catalog, settings };
+    let stored = Stored { workflow: Arc::clone(workflow), catalog, settings };
     let version = stored.settings.version.to_string();
     AdminServer::new(move || stored.clone())
         .named(instances::companion(workflow))
@@ -96,7 +96,7 @@ pub(crate) fn server(
             let Stored { workflow, catalog, settings } = stored.clone();
             let sweeper = Sweeper { workflow, catalog, settings };
             cx.supervise("sweep", move || sweeper.clone().run(node.clone()));
-            let counters = Counters::of(&cx.node_ref(), stored.workflow);
+            let counters = Counters::of(&cx.node_ref(), &stored.workflow);
             cx.supervise("metrics", move || count_blocked(stored.clone(), Arc::clone(&counters)));
         })
 }
@@ -188,7 +188,7 @@ impl Admin for Stored {
     }
 
     async fn findings(&self, cx: &Context) -> Result<Vec<Finding>, Status> {
-        let (workflow, now, mut found) = (self.workflow, value::unix_ms(cx.node_ref().now()), Vec::new());
+        let (workflow, now, mut found) = (&*self.workflow, value::unix_ms(cx.node_ref().now()), Vec::new());
         for (kind, status, age) in [
             ("workflow_blocked", RunStatus::Blocked, Duration::ZERO),
             ("workflow_retrying", RunStatus::Retrying, RETRYING_REPORTED),
@@ -218,7 +218,7 @@ impl Stored {
                 format!("a node calls {} itself", self.workflow),
             ));
         }
-        Ok(cx.client_named::<RunsClient>(self.workflow).by_key(id).on_behalf_of(cx.original_caller()))
+        Ok(cx.client_named::<RunsClient>(&self.workflow).by_key(id).on_behalf_of(cx.original_caller()))
     }
 }
 

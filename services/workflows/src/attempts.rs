@@ -53,12 +53,15 @@ pub struct Attempt {
 pub(crate) type Body<'a> =
     Box<dyn FnMut(Attempt) -> BoxFuture<'a, Result<Result<Bytes, String>, Stop>> + Send + 'a>;
 
-pub(crate) struct Policy {
-    pub(crate) attempts: u32,
-    pub(crate) backoff: Backoff,
-    pub(crate) timeout: Option<Duration>,
-    pub(crate) heartbeat_timeout: Option<Duration>,
-    pub(crate) concurrency: Option<usize>,
+/// How a step or a call is attempted. The methods of [`Step`](crate::Step) describe the fields.
+#[derive(Debug)]
+#[expect(missing_docs, reason = "those methods have them")]
+pub struct Policy {
+    pub attempts: u32,
+    pub backoff: Backoff,
+    pub timeout: Option<Duration>,
+    pub heartbeat_timeout: Option<Duration>,
+    pub concurrency: Option<usize>,
     pub(crate) limits: Vec<Limit>,
 }
 
@@ -75,7 +78,8 @@ struct Running<'a>(&'a Execution);
 struct Queued<'a>(Operation<'a>, Claimant);
 
 impl Policy {
-    pub(crate) const DEFAULT: Self = Self {
+    /// Without any limit on attempts.
+    pub const DEFAULT: Self = Self {
         attempts: u32::MAX,
         backoff: ATTEMPT_BACKOFF,
         timeout: None,
@@ -83,6 +87,11 @@ impl Policy {
         concurrency: None,
         limits: Vec::new(),
     };
+
+    /// Lets each attempt wait for a limit that holds for the whole mesh.
+    pub fn add_limit(&mut self, limit: Limit) {
+        limit.add_to(&mut self.limits);
+    }
 
     fn attempt_timeout(&self) -> Duration {
         let default = if self.heartbeat_timeout.is_some() { Duration::MAX } else { STEP_TIMEOUT };
@@ -286,7 +295,7 @@ impl Operation<'_> {
             self.execution.inner.lock().unsent.insert(self.number);
         }
         if self.read(|entry| entry.call.is_none()) {
-            let process = Some(self.execution.process.id);
+            let process = Some(self.execution.process_id());
             self.update(|entry| (entry.process, entry.is_isolated) = (process, isolation.is_some()));
         }
         self.stored().await;
@@ -321,7 +330,7 @@ impl Operation<'_> {
         let execution = self.execution;
         let may_begin = {
             let mut inner = execution.inner.lock();
-            let may_begin = !inner.is_stopping && inner.blocked.is_none();
+            let may_begin = !inner.is_stopping && !inner.is_interrupted && inner.blocked.is_none();
             if may_begin {
                 inner.running_attempts += 1;
                 inner.unsent.remove(&self.number);

@@ -37,7 +37,7 @@ impl Operation<'_> {
             self.execution.inner.lock().failing.remove(&self.number);
         }
         let (expected, uncancelled) =
-            (Expected { source: Source::Child(self.id()), fits: |_| Ok(()) }, Scope::default());
+            (Expected { source: Source::Child(self.id()), fits: value::Fits::ANY }, Scope::default());
         let report = loop {
             let is_cancelled = self.read(|entry| entry.child.as_ref().is_none_or(|it| it.is_cancelled));
             if let Resumed::Message(report) =

@@ -8,8 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     contract::{RunInfo, RunStatus, RunsClient},
-    ids::UNIQUE_KEY_PREFIX,
-    value,
+    ids, value,
 };
 
 /// The delay before a caller asks again for a run that it waits for.
@@ -72,8 +71,7 @@ impl<I, O> Workflow<I, O> {
 
     /// Returns a handle to the run with this id, without starting it.
     pub fn run(self, node: impl Into<NodeRef>, id: &str) -> Run<O> {
-        let node = node.into();
-        Run { client: node.client_named::<RunsClient>(self.name).by_key(id), node, output: PhantomData }
+        Run::new(node.into(), self.name, id)
     }
 
     /// Starts a run, unless it exists, and returns once it is stored. An id has 1 to 256 bytes.
@@ -113,7 +111,7 @@ impl<I, O> Workflow<I, O> {
         let value = value::to_json(value).map_err(WorkflowError::Value)?;
         run.client
             .signal_with_start(Some(input), name, Some(value))
-            .idempotency_key(unique_key(&run.node))
+            .idempotency_key(ids::unique_key(run.node.random()))
             .await?;
         Ok(run)
     }
@@ -134,6 +132,12 @@ impl<I, O> fmt::Debug for Workflow<I, O> {
 }
 
 // === impl Run ===
+
+impl<O> Run<O> {
+    pub(crate) fn new(node: NodeRef, workflow: &str, id: &str) -> Self {
+        Self { client: node.client_named::<RunsClient>(workflow).by_key(id), node, output: PhantomData }
+    }
+}
 
 impl<O: DeserializeOwned> Run<O> {
     /// Waits for the end of the run, through crashes and moves, and also while it is blocked.
@@ -177,7 +181,7 @@ impl<O: DeserializeOwned> Run<O> {
         value: &T,
     ) -> Result<(), WorkflowError> {
         let signal = self.client.signal(name, Some(value::to_json(value).map_err(WorkflowError::Value)?));
-        Ok(signal.idempotency_key(unique_key(&self.node)).await.map(drop)?)
+        Ok(signal.idempotency_key(ids::unique_key(self.node.random())).await.map(drop)?)
     }
 
     /// Makes the run stop and compensate. [`result`](Self::result) waits for that.
@@ -194,7 +198,7 @@ impl<O: DeserializeOwned> Run<O> {
     /// The run has not failed, a compensation has undone an earlier operation, or the call has failed.
     pub async fn resume(&self, from: Option<&str>) -> Result<(), WorkflowError> {
         let resume = self.client.resume(from.map(str::to_owned));
-        Ok(resume.idempotency_key(unique_key(&self.node)).await.map(drop)?)
+        Ok(resume.idempotency_key(ids::unique_key(self.node.random())).await.map(drop)?)
     }
 
     /// The run's ordinary client. Use it for call options, an outbox or [`Flow::call`](crate::Flow::call).
@@ -228,10 +232,6 @@ impl<O: DeserializeOwned> Run<O> {
             sleep(backoff.next_delay(self.node.random())).await;
         }
     }
-}
-
-fn unique_key(node: &NodeRef) -> String {
-    format!("{UNIQUE_KEY_PREFIX}{:016x}", node.random())
 }
 
 fn is_transient(failure: &Failure) -> bool {

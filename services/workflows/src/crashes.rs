@@ -27,7 +27,7 @@ const SUSPECT_DELAY: Duration = Duration::from_secs(2);
 impl Operation<'_> {
     /// Counts the interruption of a step's last attempt. Returns `false` if the step ends as cancelled instead.
     pub(crate) async fn count_interruption(self, scope: &Scope) -> bool {
-        let own = self.execution.process.id;
+        let own = self.execution.process_id();
         let (crashes, is_guilty) = self.update(|entry| {
             entry.resumptions = entry.resumptions.saturating_add(1);
             let was_isolated = std::mem::take(&mut entry.is_isolated);

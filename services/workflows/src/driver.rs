@@ -18,8 +18,10 @@ use serde_json::Value;
 
 use crate::{
     execution::{End, Execution, mismatch},
-    flow::{Flow, branches::Function},
+    fingerprint,
+    flow::{Flow, branches::Function, interpreter},
     reading::{self, Reading},
+    session::RemoteFunction,
     stop::Stop,
     value::{self, Fits},
 };
@@ -29,12 +31,16 @@ const POLLS_MAX: usize = 64;
 
 /// A workflow's function, without its types.
 pub(crate) struct Program {
-    run: Box<dyn Fn(Flow, Value) -> BoxFuture<'static, End> + Send + Sync>,
-    pub(crate) read_input: fn(&Value) -> Result<Reading, String>,
+    run: Run,
+    pub(crate) read_input: ReadInput,
 }
+
+type Run = Arc<dyn Fn(Flow, Value) -> BoxFuture<'static, End> + Send + Sync>;
+type ReadInput = Box<dyn Fn(&Value) -> Result<Reading, String> + Send + Sync>;
 
 pub(crate) struct Driver {
     execution: Arc<Execution>,
+    run: Run,
     /// `None` once it has ended or is blocked.
     work: Option<BoxFuture<'static, End>>,
     wakeup: Arc<Wakeup>,
@@ -51,7 +57,7 @@ impl Program {
         I: DeserializeOwned + Send + 'static,
         O: Serialize + DeserializeOwned + 'static,
     {
-        let run = Box::new(move |mut flow: Flow, input: Value| -> BoxFuture<'static, End> {
+        let run = Arc::new(move |mut flow: Flow, input: Value| -> BoxFuture<'static, End> {
             let function = function.clone();
             Box::pin(async move {
                 let at_first = flow.execution.head.ignored.unwrap_or(usize::MAX);
@@ -73,24 +79,44 @@ impl Program {
                     .unless_abandoned(pin!(function.run(&mut flow, input)))
                     .await
                     .map(|output| value::to_json(&output));
-                conclude(&flow, result, value::fits::<I>).await
+                flow.leave().await;
+                conclude(&flow.execution, result, Fits::of::<I>()).await
             })
         });
-        Self { run, read_input: |json| reading::read::<I>(json).map(|(_, reading)| reading) }
+        Self { run, read_input: Box::new(|json| reading::read::<I>(json).map(|(_, reading)| reading)) }
+    }
+
+    pub(crate) fn remote(function: Arc<dyn RemoteFunction>) -> Self {
+        let input = function.input();
+        let read_input = move |json: &Value| {
+            input.read(json).map(|it| Reading { hash: fingerprint::of_remote(&it), ..Reading::default() })
+        };
+        let run = Arc::new(move |flow: Flow, input: Value| -> BoxFuture<'static, End> {
+            let function = Arc::clone(&function);
+            Box::pin(async move {
+                let result = interpreter::run(&flow, &*function, &input).await;
+                let result = result.map(|output| value::to_json(&output));
+                conclude(&flow.execution, result, Fits::Remote(function.input())).await
+            })
+        });
+        Self { run, read_input: Box::new(read_input) }
     }
 }
 
 /// Decides the end of a run whose function has returned.
 ///
 /// The inner error means that the output could not be encoded.
-async fn conclude(flow: &Flow, result: Result<Result<Value, String>, Stop>, fits_input: Fits) -> End {
-    let execution = &*flow.execution;
-    flow.leave().await;
+async fn conclude(
+    execution: &Execution,
+    result: Result<Result<Value, String>, Stop>,
+    fits_input: Fits,
+) -> End {
     execution.replayed.cancelled().await;
     let end = match result {
         _ if execution.cancelled.is_cancelled() => Ok(End::Stopped(Stop::cancelled())),
         Ok(output) => output.map(End::Completed).map_err(|why| format!("the output cannot be stored: {why}")),
-        Err(Stop { restart: Some(input), .. }) => fits_input(&input)
+        Err(Stop { restart: Some(input), .. }) => fits_input
+            .check(&input)
             .map(|()| End::Restarted(*input))
             .map_err(|why| format!("the input of the restart does not fit the workflow: {why}")),
         Err(stop) => Ok(End::Stopped(stop)),
@@ -106,9 +132,12 @@ async fn conclude(flow: &Flow, result: Result<Result<Value, String>, Stop>, fits
 
 impl Driver {
     /// Runs the function to the end of its journal, which has no effects. It blocks the run unless all matches.
+    ///
+    /// A remote function only begins here, and [`finish_replay`](Self::finish_replay) awaits it.
     pub(crate) fn replay(execution: &Arc<Execution>, program: &Program) -> Self {
         let wakeup = Arc::new(Wakeup(AtomicBool::new(false), Arc::downgrade(execution)));
-        let mut driver = Self { execution: Arc::clone(execution), work: None, wakeup };
+        let mut driver =
+            Self { execution: Arc::clone(execution), run: Arc::clone(&program.run), work: None, wakeup };
         if let Some(version) = execution.missing_version() {
             let (mut inner, own) = (execution.inner.lock(), execution.settings.version);
             inner.history.journal.rewind();
@@ -116,20 +145,20 @@ impl Driver {
             drop(inner);
             return driver;
         }
-        if !driver.follow_journal(program) && execution.inner.lock().history.journal.lacks_order() {
+        if !driver.follow_journal() && execution.inner.lock().history.journal.lacks_order() {
             // A replay by cc31c7e8 may have continued the run in its own order.
             driver.discard_replay();
             let mut inner = execution.inner.lock();
             (inner.blocked, inner.order.is_by_branch) = (None, true);
             drop(inner);
-            driver.follow_journal(program);
+            driver.follow_journal();
         }
         driver
     }
 
     /// Hands the recorded outcomes to the function, each once it has reacted to the previous one. Returns whether all
     /// has matched.
-    fn follow_journal(&mut self, program: &Program) -> bool {
+    fn follow_journal(&mut self) -> bool {
         let execution = Arc::clone(&self.execution);
         let mut inner = execution.inner.lock();
         inner.history.journal.rewind();
@@ -137,7 +166,7 @@ impl Driver {
         inner.declined_patches.clear();
         let (input, entries) = (inner.history.input.clone(), inner.history.journal.len());
         drop(inner);
-        self.work = Some((program.run)(Flow::new(Arc::clone(&execution)), input));
+        self.work = Some((self.run)(Flow::new(Arc::clone(&execution)), input));
         loop {
             // Forks yield after a few branches. Only a future that is no operation could wake itself forever.
             for _ in 0..POLLS_MAX + entries {
@@ -150,7 +179,37 @@ impl Driver {
                 break;
             }
         }
-        let mut inner = execution.inner.lock();
+        self.is_deciding() || self.check_replay()
+    }
+
+    /// Whether a remote function is in the middle of its replay, or of a reaction.
+    pub(crate) fn is_deciding(&self) -> bool {
+        let inner = self.execution.inner.lock();
+        inner.is_deciding || (inner.is_interrupted && self.execution.is_replaying())
+    }
+
+    /// Awaits the replay of a remote function. If its process goes, it begins again in another.
+    pub(crate) async fn finish_replay(&mut self) {
+        while self.is_deciding() {
+            poll_fn(|cx| {
+                self.execution.driver.register(cx.waker());
+                self.poll();
+                if self.execution.inner.lock().is_deciding { Poll::Pending } else { Poll::Ready(()) }
+            })
+            .await;
+            if self.execution.inner.lock().is_interrupted {
+                self.discard_replay();
+                self.execution.inner.lock().is_interrupted = false;
+                self.follow_journal();
+            } else {
+                self.check_replay();
+            }
+        }
+    }
+
+    /// Blocks the run unless the function has reached all entries. Returns whether all has matched.
+    fn check_replay(&self) -> bool {
+        let mut inner = self.execution.inner.lock();
         if let Some(next) = inner.history.journal.first_ahead() {
             let what = format!("the code does not reach {}", inner.history.journal[next]);
             inner.block(mismatch(what));
@@ -209,7 +268,10 @@ impl Driver {
                 break;
             }
         }
-        self.execution.inner.lock().stage(events, self.is_woken(), end)
+        let mut inner = self.execution.inner.lock();
+        // The commands of a remote function commit with the outcome before them, if the run is stored as working.
+        let awaits_commands = inner.is_deciding && !inner.is_stopping && inner.staged.summary.is_working;
+        !awaits_commands && inner.stage(events, self.is_woken(), end)
     }
 
     fn is_woken(&self) -> bool {
@@ -232,7 +294,15 @@ impl Driver {
             Ok(_) => None,
         };
         problem.into_iter().for_each(|why| inner.block(why));
-        let end = if let Ok(Poll::Ready(end)) = polled { Some(end) } else { None };
+        let is_interrupted = inner.is_interrupted
+            && inner.running_attempts == inner.lost_attempts
+            && inner.blocked.is_none()
+            && !self.execution.is_replaying();
+        let end = if let Ok(Poll::Ready(end)) = polled {
+            Some(end)
+        } else {
+            is_interrupted.then_some(End::Interrupted)
+        };
         let is_over = end.is_some() || inner.blocked.is_some();
         drop(inner);
         if is_over {
@@ -250,7 +320,7 @@ impl Driver {
             }
             (inner.open, inner.failing, inner.waits, inner.branches, inner.running_attempts) =
                 Default::default();
-            (inner.order, inner.starting, inner.compensating_forks) = Default::default();
+            (inner.order, inner.starting, inner.compensating_forks, inner.is_deciding) = Default::default();
         }
         self.work = None;
     }

@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
+    clock::Watched,
     contract::{RunStatus, RunsClient},
     driver::{Driver, Program},
     execution::{End, Execution},
@@ -101,7 +102,7 @@ pub struct RunState {
 }
 
 impl RunState {
-    /// Replays the function within this turn, and continues it in a task.
+    /// Replays the function within this turn, and continues it in a task. A remote function also replays in the task.
     fn launch(&mut self, cx: &Context, history: History) {
         let (Shared { program, settings, .. }, Some(head)) = (cx.dependency(), self.run.clone()) else {
             return;
@@ -115,11 +116,26 @@ impl RunState {
             return self.write(cx);
         }
         let (mut driver, task) = (Driver::replay(&execution, program), CancellationToken::new());
-        driver.resume();
+        let is_replaying = driver.is_deciding();
+        if !is_replaying {
+            driver.resume();
+        }
         (self.execution, self.task) = (Some(Arc::clone(&execution)), Some(task.clone().drop_guard()));
-        self.write(cx);
+        // A run that waits or is blocked has its reminder, unless that is what runs now.
+        let is_idle = matches!(execution.head.info.status, RunStatus::Waiting | RunStatus::Blocked);
+        if !is_replaying || !is_idle || cx.reminder().is_some() {
+            self.write(cx);
+        }
         let activation = cx.activation();
         cx.spawn_vital_named("runs", async move {
+            let running = async {
+                if is_replaying {
+                    driver.finish_replay().await;
+                    driver.resume();
+                    execution.staged.notify_one();
+                }
+                driver.run().await;
+            };
             let saving = async {
                 loop {
                     let is_staged = timeout(HEARTBEAT, execution.staged.notified()).await.is_ok();
@@ -147,7 +163,7 @@ impl RunState {
                 biased;
                 () = task.cancelled() => {}
                 () = confirming => {}
-                _ = futures_util::future::join(driver.run(), saving) => {}
+                _ = futures_util::future::join(running, saving) => {}
             }
         });
     }
@@ -200,6 +216,10 @@ impl RunState {
         if self.is_yielded {
             return cx.remind_by(REMINDER, cx.node_ref().now() + YIELD_RECHECK);
         }
+        if execution.is_replaying() {
+            watch_clock(cx, &execution, true, None);
+            return cx.remind_by(REMINDER, cx.node_ref().now() + LEASE);
+        }
         // The lease was at most `LEASE` ahead at the last write, so the clock has been set back since.
         if self.lease > value::later(execution.now(), 2 * LEASE) {
             execution.end_backoffs();
@@ -227,18 +247,22 @@ impl RunState {
                 (RunStatus::Cancelled, stop.message().to_owned())
             }
             Some(End::Stopped(stop)) => (RunStatus::Failed, stop.message().to_owned()),
-            Some(End::Restarted(_)) | None => (staged.summary.status, staged.summary.detail.clone()),
+            Some(End::Restarted(_) | End::Interrupted) | None => {
+                (staged.summary.status, staged.summary.detail.clone())
+            }
         };
         if !(value::later(now, LEASE_LEFT_MIN)..=value::later(now, LEASE)).contains(&self.lease) {
             self.lease = value::later(now, LEASE);
         }
         let lease = is_working.then_some(if inner.is_stopping { now } else { self.lease });
         let recheck = (head.is_queued && head.is_format_1()).then(|| value::later(now, QUEUED_RECHECK));
-        let due = lease.into_iter().chain(staged.summary.next_at).chain(recheck).min();
+        let next_at = staged.summary.next_at;
+        let due = lease.into_iter().chain(next_at).chain(recheck).min();
         let progress = staged.progress.take();
         let may_resume_early = is_working || !inner.failing.is_empty();
         drop(guard);
-        match due {
+        watch_clock(cx, &execution, is_working, next_at);
+        match due.map(|due| due.saturating_sub(execution.settings.skipped_ms())) {
             Some(due) if may_resume_early => cx.remind_by(REMINDER, value::system_time(due)),
             Some(due) => cx.remind_at(REMINDER, value::system_time(due)),
             None => cx.cancel_reminder(REMINDER),
@@ -260,6 +284,11 @@ impl RunState {
         if status == RunStatus::Blocked || status.has_ended() {
             head.is_queued = false;
             settings.permits.withdraw_run(cx.key());
+            if let Some(clock) = &settings.clock {
+                clock.watch(cx.service(), cx.key(), None);
+                let parent = head.parent.as_ref().filter(|_| status.has_ended());
+                parent.inspect(|parent| clock.expect_turn(&parent.workflow, &parent.id));
+            }
         }
         if let Some(execution) = self.execution.as_ref().filter(|_| status.has_ended()) {
             execution.inner.lock().history.inbox.signals().for_each(|name| head.info.add_untaken(name));
@@ -289,9 +318,23 @@ impl RunState {
     }
 }
 
-/// Whether the function runs again: it has restarted, or has completed just as the run accepted a cancellation.
+/// Tells the clock of a test what the run waits for.
+fn watch_clock(cx: &Context, execution: &Arc<Execution>, is_working: bool, next_at: Option<u64>) {
+    let Some(clock) = &execution.settings.clock else { return };
+    let catalog = Arc::downgrade(&cx.dependency::<Shared>().catalog);
+    let (active, id) = (Arc::downgrade(execution), execution.id.clone());
+    let wake = move || {
+        active.upgrade().inspect(|execution| execution.notify());
+        catalog.upgrade().map(|catalog| catalog.wake(&id));
+    };
+    clock.watch(cx.service(), cx.key(), Some(Watched { is_working, next_at, wake: Arc::new(wake) }));
+}
+
+/// Whether the function runs again: it has restarted or lost its process, or has completed just as the run accepted a
+/// cancellation.
 const fn needs_launch(end: &End, head: &Head) -> bool {
-    matches!(end, End::Restarted(_)) || (head.is_cancelled && matches!(end, End::Completed(_)))
+    matches!(end, End::Restarted(_) | End::Interrupted)
+        || (head.is_cancelled && matches!(end, End::Completed(_)))
 }
 
 /// Writes and deletes the rows of messages.

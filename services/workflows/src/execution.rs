@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     contract::RunStatus,
+    fingerprint::mix,
     head::{Head, History},
     ids,
     journal::{BranchId, Entry, Journal, Kind},
@@ -97,6 +98,13 @@ pub(crate) struct Inner {
     pub(crate) last: Option<usize>,
     pub(crate) running_attempts: usize,
     pub(crate) is_stopping: bool,
+    /// Whether a remote function is reacting to an event. No operation is polled meanwhile, and nothing is staged.
+    pub(crate) is_deciding: bool,
+    /// Whether the process of a remote function is gone or leaves, and how many running attempts will never end.
+    pub(crate) is_interrupted: bool,
+    pub(crate) lost_attempts: usize,
+    /// The process that runs the steps, if that is not the node's.
+    pub(crate) remote_process: Option<u64>,
     /// Counts the calls and reminders that the function may have to react to.
     pub(crate) events: u64,
     pub(crate) blocked: Option<String>,
@@ -147,6 +155,8 @@ pub(crate) enum End {
     Completed(Value),
     Stopped(Stop),
     Restarted(Value),
+    /// A remote function has to continue in another process.
+    Interrupted,
 }
 
 // === impl Execution ===
@@ -193,7 +203,17 @@ impl Execution {
     }
 
     pub(crate) fn now(&self) -> u64 {
-        value::unix_ms(self.node.now())
+        value::unix_ms(self.node.now()).saturating_add(self.settings.skipped_ms())
+    }
+
+    /// Identifies the process that runs the steps, until it restarts.
+    pub(crate) fn process_id(&self) -> u64 {
+        self.inner.lock().remote_process.map_or(self.process.id, |remote| mix(self.process.id, remote))
+    }
+
+    /// Whether a remote function has not reached the end of its journal yet. Nothing is known about the run until then.
+    pub(crate) fn is_replaying(&self) -> bool {
+        !self.replayed.is_cancelled()
     }
 
     /// Lets the failing operations try again at once.
@@ -244,6 +264,9 @@ impl Execution {
             if recorded.fingerprint != entry.fingerprint || has_other_content {
                 return Err(mismatch(format_args!("{entry} has other arguments than in the journal")));
             }
+            if entry.branch.is_none() && recorded.seen != entry.seen {
+                return Err(mismatch(format_args!("{entry} follows another result than in the journal")));
+            }
             journal.pass(number);
             return Ok(number);
         }
@@ -261,8 +284,13 @@ impl Execution {
             return Err(format!("{entry}: {}", self.journal_is_full(entry.branch)));
         }
         let key = ids::new_key(&self.head, journal, &entry, lineage);
-        let seen = if entry.branch.is_some() { journal.next_order } else { 0 };
+        let seen = if entry.branch.is_some() { journal.next_order } else { entry.seen };
         Ok(journal.push(Entry { key, seen, ..entry }))
+    }
+
+    /// Whether the journal is half full.
+    pub(crate) fn is_long(&self, journal: &Journal) -> bool {
+        journal.len() > self.settings.entries_max / 2 || journal.bytes > self.settings.bytes_max / 2
     }
 
     /// The factor on the limits of the journal.
@@ -273,12 +301,11 @@ impl Execution {
     pub(crate) fn journal_is_full(&self, branch: BranchId) -> String {
         let Settings { entries_max, bytes_max, .. } = &*self.settings;
         let advice = match branch {
-            Some(_) => "let new runs pass their items to children in batches",
-            None => "return `flow.restart(…)` when `flow.is_long()`",
+            _ if self.settings.is_remote => "raise the workflow's limit of operations, and restart long runs",
+            Some(_) => "raise `.journal_max(…)`, and let new runs pass their items to children in batches",
+            None => "raise `.journal_max(…)`, and return `flow.restart(…)` when `flow.is_long()`",
         };
-        format!(
-            "the journal is full ({entries_max} operations or {bytes_max} bytes); raise `.journal_max(…)`, and {advice}"
-        )
+        format!("the journal is full ({entries_max} operations or {bytes_max} bytes); {advice}")
     }
 
     /// Blocks the run until a replay gets past this point.
@@ -296,7 +323,7 @@ impl Execution {
 
 /// The message for code that does not fit a journal.
 pub(crate) fn mismatch(what: impl Display) -> String {
-    format!("{what}; restore the earlier code for this run, behind `flow.version()` or `flow.patched(…)`")
+    format!("{what}; restore the earlier code for this run, behind `flow.version` or `flow.patched`")
 }
 
 // === impl Inner ===
@@ -314,7 +341,7 @@ impl Inner {
 
     /// Whether the run has to be resumed after a crash, without waiting for anything.
     pub(crate) const fn is_working(&self) -> bool {
-        self.staged.summary.is_working || self.staged.summary.events != self.events
+        self.is_deciding || self.staged.summary.is_working || self.staged.summary.events != self.events
     }
 
     /// Ends these operations as failed, now or when the function reaches them.
@@ -329,7 +356,10 @@ impl Inner {
         if self.blocked.is_some() {
             self.return_all_tickets();
         }
-        let is_working = is_woken || end.is_some() || self.open.len() > self.waits.len() + self.queued.len();
+        let is_working = is_woken
+            || end.is_some()
+            || self.is_deciding
+            || self.open.len() > self.waits.len() + self.queued.len();
         let (status, detail) = self.status(is_working);
         let Self { history: History { journal, inbox, .. }, staged, .. } = self;
         let summary = Summary {

@@ -7,7 +7,9 @@ use std::{any::type_name, fmt};
 
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use qmesh::{Codec, durable::StoredCall};
-use serde::de::{Deserialize, DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{
+    Deserialize, DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor,
+};
 use serde_json::Value;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -15,7 +17,13 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Hash(pub(crate) u64);
 
-struct Hasher;
+struct OrderedHash(u64);
+
+#[derive(Clone, Copy)]
+struct Hasher {
+    /// Whether the order within lists counts.
+    is_ordered: bool,
+}
 
 pub(crate) fn of_call(call: &StoredCall) -> u64 {
     field(xxh3_64(call.to_string().as_bytes()), of_arguments(call.codec(), call.arguments()) | 1)
@@ -39,6 +47,12 @@ pub(crate) fn of_input(input: &Value) -> u64 {
     let mut sorted = input.clone();
     sorted.sort_all_objects();
     xxh3_64(sorted.to_string().as_bytes())
+}
+
+/// The hash of a remote function's value, which is never 0. The order of a list counts, because sets are sent sorted.
+pub(crate) fn of_remote(message_pack: &[u8]) -> u64 {
+    let hash = Codec::MessagePack.decode(message_pack);
+    hash.map_or_else(|_| xxh3_64(message_pack), |OrderedHash(hash)| hash).max(1)
 }
 
 /// Whether the name of a type, without its parameters, has this ending. Serde itself does not tell a set from a list.
@@ -91,7 +105,21 @@ impl Hash {
 
 impl<'de> Deserialize<'de> for Hash {
     fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
-        value.deserialize_any(Hasher).map(Self)
+        value.deserialize_any(Hasher { is_ordered: false }).map(Self)
+    }
+}
+
+impl<'de> Deserialize<'de> for OrderedHash {
+    fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+        value.deserialize_any(Hasher { is_ordered: true }).map(Self)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Hasher {
+    type Value = u64;
+
+    fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<u64, D::Error> {
+        value.deserialize_any(self)
     }
 }
 
@@ -134,15 +162,16 @@ impl<'de> Visitor<'de> for Hasher {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<u64, A::Error> {
         let mut sum = 1_u64;
-        while let Some(Hash(item)) = items.next_element()? {
-            sum = sum.wrapping_add(xxh3_64(&item.to_le_bytes()));
+        while let Some(item) = items.next_element_seed(self)? {
+            sum =
+                if self.is_ordered { mix(sum, item) } else { sum.wrapping_add(xxh3_64(&item.to_le_bytes())) };
         }
         Ok(sum)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<u64, A::Error> {
         let mut sum = 2_u64;
-        while let Some((Hash(name), Hash(value))) = entries.next_entry()? {
+        while let Some((name, value)) = entries.next_entry_seed(self, self)? {
             sum = sum.wrapping_add(field(name, value));
         }
         Ok(sum)

@@ -4,6 +4,7 @@ pub(crate) mod branches;
 pub(crate) mod call;
 pub(crate) mod child;
 mod group;
+pub(crate) mod interpreter;
 mod state;
 pub(crate) mod step;
 pub(crate) mod wait;
@@ -159,12 +160,9 @@ impl Flow {
     /// check anywhere, because it is recorded only when it is true.
     pub fn is_long(&mut self) -> bool {
         let is_long = {
-            let (journal, settings) =
-                (&self.execution.inner.lock().history.journal, &self.execution.settings);
-            let is_half_full =
-                journal.len() > settings.entries_max / 2 || journal.bytes > settings.bytes_max / 2;
+            let journal = &self.execution.inner.lock().history.journal;
             journal.ahead(self.branch).map_or_else(
-                || is_half_full && self.is_past(journal),
+                || self.execution.is_long(journal) && self.is_past(journal),
                 |next| journal[next].kind == Kind::Mark,
             )
         };

@@ -10,7 +10,8 @@ use crate::{
     journal,
     limiter::Limiter,
     loss::Loss,
-    reading, resumption,
+    reading,
+    resumption::{self, Point},
 };
 
 /// Reads the input as an export, as the row of an entry or a ticket, and as arguments and results.
@@ -21,6 +22,7 @@ pub fn workflows_journal(bytes: &[u8]) {
     for codec in [Codec::Exact, Codec::Protobuf] {
         fingerprint::of_arguments(codec, bytes);
     }
+    fingerprint::of_remote(bytes);
     let (stored, kept) = bytes.split_at(bytes.len() / 2);
     Loss::between(stored, kept);
     drop(reading::decode::<Head>(bytes));
@@ -31,7 +33,9 @@ pub fn workflows_journal(bytes: &[u8]) {
         [(INPUT_ROW.to_owned(), Bytes::from_static(b"\xc0")), (journal::row(0), bytes.to_vec().into())];
     let single = History::read(&Head { entries: 1, ..Head::default() }, &rows.into());
     for History { mut journal, .. } in exported.chain([single]).flatten() {
-        drop(resumption::cut("", &Head::default(), &journal, None));
+        for is_remote in [false, true] {
+            drop(resumption::cut("", &Head::default(), &journal, Point::Harmless, is_remote));
+        }
         (0..journal.len()).for_each(|number| journal.update(number, |_| ()));
         for (_, row) in journal.take_changed_rows() {
             crate::value::decode::<journal::Entry>(&row).expect("a stored entry can be read");

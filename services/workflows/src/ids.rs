@@ -73,7 +73,7 @@ pub(crate) fn new_key(head: &Head, journal: &mut Journal, entry: &Entry, lineage
         let parts = [numbers.as_flattened(), head.nonce.as_bytes(), &[kind], entry.name.as_bytes()];
         let mut key = digest(&parts.concat());
         while head.rejected_keys.contains(&key) {
-            key = digest(key.as_bytes());
+            key = key_after(&key);
         }
         if journal.with_key(&key).is_none() {
             if is_renumbered {
@@ -93,6 +93,11 @@ pub(crate) fn is_numbered(step: &Entry) -> bool {
 /// A key for an operation of format 1 that must outlast its number.
 pub(crate) fn key_for_numbered(head: &Head, number: usize, entry: &Entry) -> String {
     digest(of_operation(head, number, entry).as_bytes())
+}
+
+/// The key of an operation that takes the place of one whose key must not be used again.
+pub(crate) fn key_after(key: &str) -> String {
+    digest(key.as_bytes())
 }
 
 fn digest(bytes: &[u8]) -> String {
@@ -123,6 +128,11 @@ pub(crate) fn of_call(head: &Head, number: usize, entry: &Entry) -> String {
         "" => format!("{}-{}", of_operation(head, number, entry), entry.rejections),
         key => format!("{UNIQUE_KEY_PREFIX}{key}-{}", entry.rejections),
     }
+}
+
+/// The idempotency key of a request to a run.
+pub(crate) fn unique_key(random: u64) -> String {
+    format!("{UNIQUE_KEY_PREFIX}{random:016x}")
 }
 
 pub(crate) fn nonce(unix_ms: u64, random: u64) -> String {

@@ -39,8 +39,8 @@ pub(crate) struct Message {
 pub(crate) struct Inbox {
     /// By source and number.
     messages: BTreeMap<(Source, u64), Message>,
-    /// The message number at which the next search starts, keyed by source and the address of the type check.
-    misfits: RefCell<BTreeMap<(Source, usize), u64>>,
+    /// The message number at which the next search starts, keyed by source and the id of the type.
+    misfits: RefCell<BTreeMap<(Source, u64), u64>>,
     next: u64,
     bytes: usize,
     /// The rows of the messages that were taken or put back, in that order, until they are staged.
@@ -99,8 +99,8 @@ impl Inbox {
     }
 
     /// Why the oldest message does not fit, if there is one.
-    pub(crate) fn misfit(&self, source: &Source, fits: Fits) -> Option<String> {
-        value::decode(&self.oldest(source)?.1.value).and_then(|json| fits(&json)).err()
+    pub(crate) fn misfit(&self, source: &Source, fits: &Fits) -> Option<String> {
+        value::decode(&self.oldest(source)?.1.value).and_then(|json| fits.check(&json)).err()
     }
 
     pub(crate) fn discard(&mut self, source: &Source) {
@@ -123,11 +123,11 @@ impl Inbox {
     }
 
     /// The oldest message that fits, by its number. Others stay, since a sender's mistake must not end the run.
-    pub(crate) fn first(&self, source: &Source, fits: Fits) -> Option<(u64, &Message)> {
-        let (mut misfits, key) = (self.misfits.borrow_mut(), (source.clone(), fits as usize));
+    pub(crate) fn first(&self, source: &Source, fits: &Fits) -> Option<(u64, &Message)> {
+        let (mut misfits, key) = (self.misfits.borrow_mut(), (source.clone(), fits.id()));
         let unchecked = self.messages.range((source.clone(), misfits.get(&key).copied().unwrap_or(0))..);
         for ((_, number), message) in unchecked.take_while(|((of, _), _)| of == source) {
-            if value::decode(&message.value).and_then(|json| fits(&json)).is_ok() {
+            if value::decode(&message.value).and_then(|json| fits.check(&json)).is_ok() {
                 return Some((*number, message));
             }
             misfits.insert(key.clone(), number.saturating_add(1));
@@ -146,7 +146,7 @@ impl Inbox {
     }
 
     fn forget_misfits(&mut self, source: &Source) {
-        let checks = (source.clone(), 0)..=(source.clone(), usize::MAX);
+        let checks = (source.clone(), 0)..=(source.clone(), u64::MAX);
         self.misfits.get_mut().extract_if(checks, |_, _| true).for_each(drop);
     }
 }
@@ -164,14 +164,16 @@ mod tests {
     #[test]
     fn a_signal_that_does_not_fit_is_checked_once_and_stays_for_another_type() {
         static CHECKS: AtomicUsize = AtomicUsize::new(0);
-        let fits: Fits = |json| value::fits::<String>(json).inspect_err(|_| _ = CHECKS.fetch_add(1, Relaxed));
+        let fits = Fits::Rust(|json| {
+            Fits::of::<String>().check(json).inspect_err(|_| _ = CHECKS.fetch_add(1, Relaxed))
+        });
         let (mut inbox, source) = (Inbox::default(), Source::Signal("paid".to_owned()));
         for _ in 0..100 {
             inbox.push(Message { source: source.clone(), at: 0, value: value::encode_own(&true) });
-            assert!(inbox.first(&source, fits).is_none());
+            assert!(inbox.first(&source, &fits).is_none());
         }
         assert_eq!(CHECKS.load(Relaxed), 100);
-        assert_eq!(inbox.first(&source, value::fits::<bool>).unwrap().0, 0);
+        assert_eq!(inbox.first(&source, &Fits::of::<bool>()).unwrap().0, 0);
         assert!((0..100).all(|number| inbox.take(&source, number).is_some()));
         assert!(inbox.misfits.get_mut().is_empty());
     }

@@ -18,6 +18,9 @@ use crate::value;
 /// The prefix of the ids of its rows.
 pub(crate) const ROWS: &str = "entry/";
 
+/// The name of the mark at which a remote function has failed.
+pub(crate) const FAILURE_MARK: &str = "failed";
+
 /// The branches of a fork that are compensated when it ends: all but the winner of a race.
 #[derive(Clone, Copy)]
 pub(crate) struct Abandoned {
@@ -108,6 +111,15 @@ impl Journal {
             entry.end(outcome, now);
             entry.order = order;
         });
+    }
+
+    /// Records that a remote function gets this outcome next, unless it has its order. Returns that order.
+    pub(crate) fn deliver(&mut self, number: usize) -> u32 {
+        self[number].order.unwrap_or_else(|| {
+            let order = self.next_order;
+            self.next_order = order.saturating_add(1);
+            self.update(number, |entry| *entry.order.insert(order))
+        })
     }
 
     /// Whether commit cc31c7e8 has recorded the outcome of a branch, and so not its order.

@@ -143,7 +143,7 @@ impl Operation<'_> {
         else {
             return Some(());
         };
-        let expected = Expected { source: Source::Grant(id.clone()), fits: |_| Ok(()) };
+        let expected = Expected { source: Source::Grant(id.clone()), fits: value::Fits::ANY };
         matches!(self.wait(Some(&expected), scope).await, Resumed::Message(_)).then_some(())?;
         let now = self.execution.now();
         self.update(|entry| {

@@ -226,7 +226,7 @@ impl Operation<'_> {
         if is_cancelled {
             return Poll::Ready(Resumed::Cancelled);
         }
-        let message = expected.and_then(|it| history.inbox.first(&it.source, it.fits));
+        let message = expected.and_then(|it| history.inbox.first(&it.source, &it.fits));
         let message = message.map(|(number, message)| (number, message.at.min(now)));
         let message = message.filter(|(_, at)| until.is_none_or(|until| *at <= until));
         let ready_at = message.map(|(_, at)| at).or(until);

@@ -1,6 +1,7 @@
 //! Cuts the journal of a failed run back to an operation, so that the run can continue from there. Pure.
 
 mod children;
+mod remote;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,21 +50,36 @@ struct Cut<'a> {
     reopened: BTreeSet<usize>,
     /// The children that stay, and resume.
     resumed: BTreeSet<usize>,
+    /// The other operations of a remote function that stay, and run again.
+    reset: BTreeSet<usize>,
+    is_remote: bool,
 }
 
-pub(crate) fn cut(id: &str, head: &Head, journal: &Journal, point: Point<'_>) -> Result<Resumption, String> {
-    let (mut cut, mut from) = (Cut::new(journal), None);
-    if let Point::Operation(name) = point {
-        let number = *from.insert(find(journal, name)?);
-        cut.remove_with_later(number);
-        cut.remove_dependents(number)?;
-    } else {
-        cut.remove_failure(None, 0);
+pub(crate) fn cut(
+    id: &str,
+    head: &Head,
+    journal: &Journal,
+    point: Point<'_>,
+    is_remote: bool,
+) -> Result<Resumption, String> {
+    let mut cut = Cut::new(journal, is_remote);
+    let from = if let Point::Operation(name) = point { Some(find(journal, name)?) } else { None };
+    match from {
+        _ if is_remote => cut.remove_remote(from),
+        Some(from) => {
+            cut.remove_with_later(from);
+            cut.remove_dependents(from)?;
+        }
+        None => cut.remove_failure(None, 0),
     }
-    match (cut.check_compensations(), point) {
+    let repeats = if is_remote && from.is_none() { cut.check_repeats() } else { Ok(()) };
+    match (cut.check_compensations().and(repeats), point) {
         (Err(_), Point::Harmless) => {
             if let Some(number) = children::first_uncompensated(journal) {
-                return Err(format!("its compensations have run, but {} has none", journal[number]));
+                return Err(format!(
+                    "it would have to begin again, and {} is not compensated",
+                    journal[number]
+                ));
             }
             cut.remove_from(None, 0);
         }
@@ -88,13 +104,13 @@ fn find(journal: &Journal, from: &str) -> Result<usize, String> {
 }
 
 impl<'a> Cut<'a> {
-    fn new(journal: &'a Journal) -> Self {
+    fn new(journal: &'a Journal, is_remote: bool) -> Self {
         let mut branches = BTreeMap::<_, Vec<_>>::new();
         for number in 0..journal.len() {
             branches.entry(journal[number].branch).or_default().push(number);
         }
-        let (removed, reopened, resumed) = Default::default();
-        Self { journal, branches, removed, reopened, resumed }
+        let (removed, reopened, resumed, reset) = Default::default();
+        Self { journal, branches, removed, reopened, resumed, reset, is_remote }
     }
 
     fn entries(&self, branch: BranchId) -> Vec<usize> {
@@ -209,7 +225,11 @@ impl<'a> Cut<'a> {
                 continue;
             }
             let earlier = self.branches[&undo.branch].iter().rev().filter(|earlier| **earlier < number);
-            let before = earlier.copied().find(|earlier| journal[*earlier].is_awaited());
+            let before = if self.is_remote {
+                remote::first_call_before(journal, number)
+            } else {
+                earlier.copied().find(|earlier| journal[*earlier].is_awaited())
+            };
             // A compensating call follows the call that it undoes, and a compensating step precedes its step.
             let undone = before
                 .filter(|it| undo.fingerprint != 0 && matches!(journal[*it].kind, Kind::Call | Kind::Child));
@@ -279,6 +299,9 @@ impl<'a> Cut<'a> {
             } else if self.resumed.contains(&number) {
                 children::reopen(id, head, number, &mut entry);
                 resumption.children.push(resumption.journal.len());
+            } else if self.reset.contains(&number) {
+                resumption.rejected_keys.extend(entry.is_rejected().then(|| entry.key.clone()));
+                entry = remote::reset(entry);
             }
             if entry.kind == Kind::Step && entry.key.is_empty() {
                 // Its number may change.

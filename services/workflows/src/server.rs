@@ -37,7 +37,7 @@ const RETENTION_MIN: Duration = Duration::from_mins(1);
 /// A workflow's function and settings. [`durable`](Self::durable) turns it into a server.
 #[must_use = "pass it a store with `durable`"]
 pub struct WorkflowServer {
-    pub(crate) name: &'static str,
+    pub(crate) name: Arc<str>,
     pub(crate) program: Program,
     pub(crate) settings: Settings,
 }
@@ -52,7 +52,11 @@ impl<I: DeserializeOwned + Send + 'static, O: Serialize + DeserializeOwned + 'st
         + Sync
         + 'static,
     ) -> WorkflowServer {
-        WorkflowServer { name: self.name(), program: Program::new(function), settings: Settings::default() }
+        WorkflowServer {
+            name: self.name().into(),
+            program: Program::new(function),
+            settings: Settings::default(),
+        }
     }
 }
 
@@ -126,7 +130,7 @@ impl WorkflowServer {
     fn furnish(self, mut server: Server<RunsContract, RunState>) -> Server<RunsContract, RunState> {
         let (Self { name, program, settings }, catalog) = (self, Arc::new(server.catalog()));
         let (settings, log) = (Arc::new(settings), RateLimit::new(4, Duration::from_secs(1)));
-        let admin = admin::server(name, Arc::clone(&catalog), Arc::clone(&settings));
+        let admin = admin::server(&name, Arc::clone(&catalog), Arc::clone(&settings));
         let (heads, runs) = (Arc::clone(&catalog), Arc::downgrade(&catalog));
         settings
             .permits
@@ -137,7 +141,7 @@ impl WorkflowServer {
             Box::pin(async move { Ok(heads.state(&id).await?.and_then(|state| state.run)) })
         })));
         server
-            .named(name)
+            .named(&*name)
             .dependency(Shared { program, settings, catalog, watchers, log })
             .idle_timeout(IDLE_TIMEOUT)
             .index_each(STATUS_INDEX, |state| state.run.as_ref().map(|head| head.info.status))

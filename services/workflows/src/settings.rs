@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{permits::Permits, schedule::Schedule};
+use crate::{clock::TestClock, permits::Permits, schedule::Schedule};
 
 /// How long an ended run stays by default.
 const RETENTION: Duration = Duration::from_hours(7 * 24);
@@ -24,6 +24,16 @@ pub(crate) struct Settings {
     pub(crate) dependencies: BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>,
     pub(crate) permits: Arc<Permits>,
     pub(crate) schedules: BTreeMap<String, Schedule>,
+    /// Whether the function runs in [another process](crate::remote).
+    pub(crate) is_remote: bool,
+    pub(crate) clock: Option<Arc<TestClock>>,
+}
+
+impl Settings {
+    /// How far the time of runs is ahead of the node's.
+    pub(crate) fn skipped_ms(&self) -> u64 {
+        self.clock.as_deref().map_or(0, TestClock::skipped_ms)
+    }
 }
 
 impl Default for Settings {
@@ -36,6 +46,8 @@ impl Default for Settings {
             dependencies: BTreeMap::new(),
             permits: Arc::default(),
             schedules: BTreeMap::new(),
+            is_remote: false,
+            clock: None,
         }
     }
 }

@@ -48,6 +48,12 @@ impl Stop {
         self.cause == Cause::Timeout
     }
 
+    /// Whether a step has failed [permanently](Self::permanent).
+    #[must_use]
+    pub fn is_permanent(&self) -> bool {
+        self.cause == Cause::Permanent
+    }
+
     /// Whether the run or the branch was cancelled. All its further operations fail in the same way.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {

@@ -20,7 +20,7 @@ const SWEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(crate) struct Sweeper {
-    pub(crate) workflow: &'static str,
+    pub(crate) workflow: Arc<str>,
     pub(crate) catalog: Arc<Catalog<RunState>>,
     pub(crate) settings: Arc<Settings>,
 }
@@ -39,7 +39,7 @@ impl Sweeper {
     async fn sweep_after_changes(&self, node: &NodeRef) {
         let (mut known, mut interval, mut due) = (None, TICK, Instant::now());
         loop {
-            let placement = Some(instances::placement(node, self.workflow));
+            let placement = Some(instances::placement(node, &self.workflow));
             if placement != known {
                 (known, interval, due) = (placement, TICK, Instant::now());
             }

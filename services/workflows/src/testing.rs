@@ -34,17 +34,17 @@ pub async fn replay(server: WorkflowServer, exported: &str) -> Result<usize, Rep
     let identity = Identity::issued_by(&Authority::ephemeral("replay").map_err(StartError::from)?);
     let node =
         Box::pin(Node::builder("replay").identity(identity).memory(&MemoryNetwork::new(0)).start()).await?;
-    let result = replay_on(&node, server, exported);
+    let result = replay_on(&node, server, exported).await;
     node.shutdown().await;
     result
 }
 
-fn replay_on(node: &Node, server: WorkflowServer, exported: &str) -> Result<usize, ReplayError> {
+async fn replay_on(node: &Node, server: WorkflowServer, exported: &str) -> Result<usize, ReplayError> {
     let (settings, mut count) = (Arc::new(server.settings), 0);
     for export in Export::parse(exported) {
         let export = export.map_err(ReplayError::Invalid)?;
         let (history, Export { workflow, id, run, .. }) = (export.history(), export);
-        if workflow != server.name {
+        if workflow != *server.name {
             return Err(ReplayError::Invalid(format!(
                 "the run {id:?} is of {workflow}, not {}",
                 server.name
@@ -54,7 +54,7 @@ fn replay_on(node: &Node, server: WorkflowServer, exported: &str) -> Result<usiz
         history.journal.unblock(0);
         let execution =
             Arc::new(Execution::new(Arc::clone(&settings), node.into(), &workflow, &id, run, history));
-        drop(Driver::replay(&execution, &server.program));
+        Driver::replay(&execution, &server.program).finish_replay().await;
         if let Some(why) = execution.inner.lock().blocked.take() {
             return Err(ReplayError::Blocked { id, why });
         }

@@ -1,6 +1,9 @@
 //! The encodings of values and times. What other languages send or read is JSON, and the rest is exact MessagePack.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use bytes::Bytes;
 use qmesh::Codec;
@@ -16,8 +19,47 @@ const JSON_DEPTH_MAX: usize = 100;
 /// The latest time, at the end of the year 9999.
 const LATEST_MS: u64 = 253_402_300_799_999;
 
+/// A type of a [remote function](crate::remote), whose values are stored as JSON.
+pub trait JsonType: Send + Sync + 'static {
+    /// The same for equal types, and different for others.
+    fn id(&self) -> u64;
+
+    /// Converts a value to the `MessagePack` that the function reads.
+    ///
+    /// # Errors
+    /// The value does not have this type.
+    fn read(&self, json: &Value) -> Result<Bytes, String>;
+}
+
 /// Checks that a value has some type.
-pub(crate) type Fits = fn(&Value) -> Result<(), String>;
+#[derive(Clone)]
+pub(crate) enum Fits {
+    Rust(fn(&Value) -> Result<(), String>),
+    Remote(Arc<dyn JsonType>),
+}
+
+impl Fits {
+    pub(crate) const ANY: Self = Self::Rust(|_| Ok(()));
+
+    pub(crate) fn of<T: DeserializeOwned>() -> Self {
+        Self::Rust(fits::<T>)
+    }
+
+    pub(crate) fn check(&self, json: &Value) -> Result<(), String> {
+        match self {
+            Self::Rust(fits) => fits(json),
+            Self::Remote(remote) => remote.read(json).map(drop),
+        }
+    }
+
+    /// Differs between checks that accept different values.
+    pub(crate) fn id(&self) -> u64 {
+        match self {
+            Self::Rust(fits) => *fits as usize as u64,
+            Self::Remote(remote) => remote.id(),
+        }
+    }
+}
 
 pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes, String> {
     Codec::Exact.encode(value).map(Bytes::from).map_err(|why| why.to_string())
@@ -44,7 +86,7 @@ pub(crate) fn from_json<T: DeserializeOwned>(json: &Value) -> Result<T, String> 
     T::deserialize(json).map_err(|why| why.to_string())
 }
 
-pub(crate) fn fits<T: DeserializeOwned>(json: &Value) -> Result<(), String> {
+fn fits<T: DeserializeOwned>(json: &Value) -> Result<(), String> {
     from_json::<T>(json).map(drop)
 }
 

@@ -50,7 +50,7 @@ impl Waits {
         waker: &Waker,
     ) {
         self.by_time.extend(ready_at.map(|at| (at, number)));
-        self.by_source.extend(expected.map(|it| ((it.source.clone(), number), it.fits)));
+        self.by_source.extend(expected.map(|it| ((it.source.clone(), number), it.fits.clone())));
         let source = expected.map(|it| it.source.clone());
         self.all.insert(number, Wait { ready_at, source, waker: waker.clone() });
     }
@@ -82,7 +82,7 @@ impl Waits {
     pub(crate) fn check(&self, source: &Source, value: &Value) -> Result<(), String> {
         let mut result = Ok(());
         for (_, fits) in self.expecting(source) {
-            result = fits(value);
+            result = fits.check(value);
             if result.is_ok() {
                 break;
             }
@@ -90,8 +90,8 @@ impl Waits {
         result
     }
 
-    pub(crate) fn expecting(&self, source: &Source) -> impl Iterator<Item = (usize, Fits)> {
+    pub(crate) fn expecting(&self, source: &Source) -> impl Iterator<Item = (usize, &Fits)> {
         let range = (source.clone(), 0)..=(source.clone(), usize::MAX);
-        self.by_source.range(range).map(|((_, number), fits)| (*number, *fits))
+        self.by_source.range(range).map(|((_, number), fits)| (*number, fits))
     }
 }

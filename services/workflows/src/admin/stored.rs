@@ -14,7 +14,7 @@ const SNAPSHOT_ATTEMPTS_MAX: usize = 8;
 
 #[derive(Clone)]
 pub(crate) struct Stored {
-    pub(super) workflow: &'static str,
+    pub(super) workflow: Arc<str>,
     pub(super) catalog: Arc<Catalog<RunState>>,
     pub(super) settings: Arc<Settings>,
 }
@@ -27,7 +27,7 @@ impl Stored {
             }
             _ => unavailable(failure),
         })?;
-        state.and_then(|state| state.run).ok_or_else(|| RunState::not_found(self.workflow, id))
+        state.and_then(|state| state.run).ok_or_else(|| RunState::not_found(&self.workflow, id))
     }
 
     pub(super) async fn rows(
@@ -48,7 +48,7 @@ impl Stored {
                 rows.extend(page);
             }
             if self.head(id).await? == head {
-                return Ok(Export::new(self.workflow, id, head, rows));
+                return Ok(Export::new(&self.workflow, id, head, rows));
             }
         }
         Err(Status::new(

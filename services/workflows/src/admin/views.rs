@@ -30,7 +30,7 @@ pub(super) async fn list(stored: &Stored, request: &Request, filter: &Filter) ->
         _ => None,
     };
     let is_overview = subject.is_none();
-    let mut view = View::new(subject.unwrap_or_else(|| stored.workflow.to_owned()))
+    let mut view = View::new(subject.unwrap_or_else(|| stored.workflow.to_string()))
         .lookup("Open the run with the id", &["run"])
         .lookup("Find runs with the attribute NAME=VALUE", &["attribute"]);
     if is_overview && !stored.settings.schedules.is_empty() {

@@ -18,11 +18,13 @@ impl Runs for RunState {
     }
 
     async fn signal(&mut self, cx: &Context, name: String, value: Option<Value>) -> Result<RunInfo, Status> {
+        self.await_replay().await;
         let result = self.add_signal(cx, name, &value.unwrap_or_default());
         self.respond(cx, result)
     }
 
     async fn cancel(&mut self, cx: &Context) -> Result<RunInfo, Status> {
+        self.await_replay().await;
         let result = self.cancel_run(cx);
         self.respond(cx, result)
     }
@@ -33,11 +35,13 @@ impl Runs for RunState {
     }
 
     async fn retry(&mut self, cx: &Context) -> Result<RunInfo, Status> {
+        self.await_replay().await;
         let result = self.retry_run(cx);
         self.respond(cx, result)
     }
 
     async fn skip(&mut self, cx: &Context) -> Result<RunInfo, Status> {
+        self.await_replay().await;
         let result = self.skip_stuck(cx);
         self.respond(cx, result)
     }
@@ -85,6 +89,7 @@ impl Runs for RunState {
         name: String,
         value: Option<Value>,
     ) -> Result<RunInfo, Status> {
+        self.await_replay().await;
         let result =
             self.signal_or_begin(cx, input.unwrap_or_default(), name, &value.unwrap_or_default()).await;
         self.respond_for_id(cx, result)

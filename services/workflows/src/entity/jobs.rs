@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use qmesh::{Context, Failure, Reason};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{REMINDER, RunState, Shared, report_to_parent};
 use crate::{contract::RunStatus, execution::Inner, head::History, value};
@@ -14,6 +14,8 @@ const STOP_GRACE: Duration = Duration::from_secs(5);
 const STOP_POLL: Duration = Duration::from_millis(10);
 /// How long it then waits for the function's last changes.
 const STAGING_WAIT_MAX: Duration = Duration::from_millis(200);
+/// How long a request waits for the replay of a remote function.
+const REPLAY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 impl RunState {
     pub(crate) async fn load(&mut self, cx: &Context) -> Result<(), Failure> {
@@ -49,6 +51,7 @@ impl RunState {
                     cx.remind_at(REMINDER, value::system_time(expiry));
                 }
             }
+            (_, Some(execution)) if execution.is_replaying() && !self.is_yielded => self.save(cx),
             (Some(head), Some(_)) if head.info.status == RunStatus::Blocked || self.is_yielded => {
                 self.relaunch(cx, |_| ())
             }
@@ -59,6 +62,13 @@ impl RunState {
             (_, None) => self.load(cx).await.map_err(|failure| failure.to_string())?,
         }
         Ok(())
+    }
+
+    /// Gives a remote function some time for its replay, after which the run knows what it waits for.
+    pub(super) async fn await_replay(&mut self) {
+        if let Some(execution) = self.execution.as_ref().filter(|it| it.is_replaying() && !self.is_yielded) {
+            let _late = timeout(REPLAY_WAIT_MAX, execution.replayed.cancelled()).await;
+        }
     }
 
     /// Lets running attempts finish, so that the next owner need not repeat them.

@@ -2,7 +2,7 @@
 
 use qmesh::{Code, Context, Failure, ServiceClient as _, Status, durable::Storable as _};
 
-use super::{RunState, report_to_parent, write_messages};
+use super::{RunState, Shared, report_to_parent, write_messages};
 use crate::{
     contract::{Parent, RunStatus, RunsClient},
     head::{Head, History},
@@ -77,7 +77,14 @@ impl RunState {
             rejected_keys,
             is_compensated,
             children,
-        } = resumption::cut(cx.key(), &head, &history.journal, point).map_err(refusal)?;
+        } = resumption::cut(
+            cx.key(),
+            &head,
+            &history.journal,
+            point,
+            cx.dependency::<Shared>().settings.is_remote,
+        )
+        .map_err(refusal)?;
         signals.iter().for_each(|signal| history.inbox.put_back(signal));
         if let Some(taken) = reclaimed_signals.iter().find(|signal| !history.inbox.reclaim(signal)) {
             return Err(refusal(format!(

@@ -88,7 +88,7 @@ impl<C> FlowCall<'_, C> {
 
     /// Lets each attempt wait for a limit that holds for the whole mesh. A call can have several.
     pub fn limit(mut self, limit: Limit) -> Self {
-        limit.add_to(&mut self.policy.limits);
+        self.policy.add_limit(limit);
         self
     }
 }

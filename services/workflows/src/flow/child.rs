@@ -16,7 +16,8 @@ use crate::{
     client::Workflow,
     contract::{Parent, RunsClient},
     fingerprint, ids,
-    journal::{ChildRun, Entry, Kind},
+    journal::{ChildRun, Entry, Kind, Outcome},
+    operation::{Operation, Scope},
     reading,
     stop::Stop,
     value::{self, NAME_BYTES_MAX},
@@ -53,7 +54,7 @@ impl Flow {
     }
 
     /// The entry of a child, with the call that starts it.
-    fn child_entry(
+    pub(super) fn child_entry(
         &self,
         name: &str,
         workflow: &str,
@@ -79,7 +80,7 @@ impl Flow {
         })
     }
 
-    fn child_start(
+    pub(super) fn child_start(
         &self,
         workflow: &str,
         id: &str,
@@ -89,6 +90,23 @@ impl Flow {
         let parent = Parent { workflow: self.execution.workflow.clone(), id: self.id(), operation };
         let start = self.client_named::<RunsClient>(workflow).by_key(id).start_child(input.clone(), parent);
         start.store().map_err(|failure| failure.detail().to_owned())
+    }
+
+    /// Starts a child, and awaits it. If its id is not the code's choice, pass its `input`, so that it can take another.
+    pub(super) async fn run_child(
+        &self,
+        operation: Operation<'_>,
+        scope: &Scope,
+        input: Option<&Value>,
+    ) -> Outcome {
+        let Some(input) = input else { return operation.child(scope, None).await };
+        let fallback = || {
+            let ChildRun { workflow, id, .. } =
+                operation.read(|entry| entry.child.clone()).unwrap_or_default();
+            let id = fitted(format!("{id}~{:016x}", xxh3_64(operation.id().as_bytes())));
+            self.child_start(&workflow, &id, input, operation.id()).map(|start| (id, start))
+        };
+        operation.child(scope, Some(&fallback)).await
     }
 
     fn child_id(&self, name: &str) -> String {
@@ -126,13 +144,7 @@ impl<'a, O: DeserializeOwned + 'a> IntoFuture for Child<'a, O> {
                 Ok((entry, input)) => (flow.begin(entry).await, input),
                 Err(why) => flow.execution.block(format!("child `{name}` cannot be stored: {why}")).await,
             };
-            let fallback = || {
-                let first =
-                    operation.read(|entry| entry.child.clone()).map(|child| child.id).unwrap_or_default();
-                let id = fitted(format!("{first}~{:016x}", xxh3_64(operation.id().as_bytes())));
-                flow.child_start(workflow, &id, &input, operation.id()).map(|start| (id, start))
-            };
-            let child = operation.child(&flow.scope, is_derived.then_some(&fallback));
+            let child = flow.run_child(operation, &flow.scope, is_derived.then_some(&input));
             let outcome = flow.finish(operation, child.boxed()).await;
             operation.result(outcome, reading::decode).await.map(|(output, _hash)| output)
         })

@@ -13,7 +13,7 @@ use std::{
 use crate::{ids::Lineage, journal::Outcome, stop::Stop};
 
 /// A branch that goes on after this many cancelled operations is dropped, since it may be a loop that ignores errors.
-const CANCELLED_OPERATIONS_MAX: usize = 16;
+pub(super) const CANCELLED_OPERATIONS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct BranchState {

@@ -62,7 +62,9 @@ impl Flow {
         E: Into<Stop>,
         F: Future<Output = Result<(), E>> + Send + 'static,
     {
-        self.add_undo_step(name, erase(body));
+        if let Some(number) = self.enter(Entry::new(Kind::Undo, name)) {
+            self.keep_undo_step(number, erase(body));
+        }
     }
 
     /// Like [`undo_step`](Self::undo_step), but each attempt gets a clone of `owned`, such as a client. So the body can
@@ -80,8 +82,8 @@ impl Flow {
         self.undo_step(name, move |attempt| body(owned.clone(), attempt));
     }
 
-    fn add_undo_step(&self, name: &str, body: Body<'static>) {
-        let Some(number) = self.enter(Entry::new(Kind::Undo, name)) else { return };
+    /// Keeps the body of the compensation that has this entry.
+    pub(super) fn keep_undo_step(&self, number: usize, body: Body<'static>) {
         let step: UndoStep = Box::new(move |execution| {
             Box::pin(async move {
                 let operation = Operation { execution, number };
@@ -142,7 +144,7 @@ impl<T> Step<'_, T> {
 
     /// Lets each attempt wait for a limit that holds for the whole mesh. A step can have several.
     pub fn limit(mut self, limit: Limit) -> Self {
-        limit.add_to(&mut self.policy.limits);
+        self.policy.add_limit(limit);
         self
     }
 

@@ -12,10 +12,10 @@ use super::Flow;
 use crate::{
     inbox::Source,
     journal::{Entry, Kind, Outcome},
-    operation::Resumed,
+    operation::{Operation, Resumed, Scope},
     reading,
     stop::{Cause, Stop},
-    value,
+    value::{self, Fits},
     waits::Expected,
 };
 
@@ -46,11 +46,7 @@ impl Flow {
     pub async fn sleep_until(&mut self, name: &str, time: SystemTime) -> Result<(), Stop> {
         let operation =
             self.begin(Entry { until: Some(value::unix_ms(time)), ..Entry::new(Kind::Sleep, name) }).await;
-        let sleeping = operation.wait(None, &self.scope).map(|resumed| match resumed {
-            Resumed::Cancelled => Outcome::cancelled(),
-            Resumed::Due | Resumed::Message(_) => Outcome::Done,
-        });
-        if let Outcome::Stopped(stop) = self.finish(operation, sleeping.boxed()).await {
+        if let Outcome::Stopped(stop) = self.finish(operation, operation.sleep(&self.scope).boxed()).await {
             Err(stop)
         } else {
             Ok(())
@@ -85,20 +81,32 @@ impl<'a, T: DeserializeOwned + 'a> IntoFuture for Signal<'a, T> {
         Box::pin(async move {
             let until = timeout.map(|time| value::later(flow.execution.now(), time));
             let operation = flow.begin(Entry { until, puts_back, ..Entry::new(Kind::Signal, &name) }).await;
-            let expected = Expected { source: Source::Signal(name.clone()), fits: value::fits::<T> };
-            let waiting = operation.wait(Some(&expected), &flow.scope).map(|resumed| match resumed {
-                Resumed::Message(value) => Outcome::Value(value),
-                Resumed::Cancelled => Outcome::cancelled(),
-                Resumed::Due => {
-                    let misfit =
-                        flow.execution.inner.lock().history.inbox.misfit(&expected.source, expected.fits);
-                    let hint =
-                        misfit.map(|why| format!("; one has arrived, but does not fit its type: {why}"));
-                    let why = format!("signal `{name}` timed out{}", hint.unwrap_or_default());
-                    Outcome::Stopped(Stop::new(Cause::Timeout, why))
-                }
-            });
+            let waiting = operation.signal(&flow.scope, Fits::of::<T>());
             flow.finish_with_value(operation, waiting.boxed(), reading::decode).await
         })
+    }
+}
+
+impl Operation<'_> {
+    pub(super) async fn sleep(self, scope: &Scope) -> Outcome {
+        match self.wait(None, scope).await {
+            Resumed::Cancelled => Outcome::cancelled(),
+            Resumed::Due | Resumed::Message(_) => Outcome::Done,
+        }
+    }
+
+    pub(super) async fn signal(self, scope: &Scope, fits: Fits) -> Outcome {
+        let expected = Expected { source: Source::Signal(self.read(|entry| entry.name.clone())), fits };
+        match self.wait(Some(&expected), scope).await {
+            Resumed::Message(value) => Outcome::Value(value),
+            Resumed::Cancelled => Outcome::cancelled(),
+            Resumed::Due => {
+                let misfit =
+                    self.execution.inner.lock().history.inbox.misfit(&expected.source, &expected.fits);
+                let hint = misfit.map(|why| format!("; one has arrived, but does not fit its type: {why}"));
+                let why = self.read(|entry| format!("{entry} timed out{}", hint.unwrap_or_default()));
+                Outcome::Stopped(Stop::new(Cause::Timeout, why))
+            }
+        }
     }
 }

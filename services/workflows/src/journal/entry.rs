@@ -9,10 +9,7 @@ use qmesh::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    stop::{Cause, Stop},
-    tickets::Ticket,
-};
+use crate::{stop::Stop, tickets::Ticket};
 
 /// The number of the entry that has started a branch, and the branch's index. `None` is the function itself.
 pub(crate) type BranchId = Option<(usize, usize)>;
@@ -74,7 +71,7 @@ pub(crate) struct Entry {
     pub(crate) rejections: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) child: Option<ChildRun>,
-    /// The branch that has won the race, or has failed first.
+    /// The branch that has won the race, or has failed first. For the mark of a failure, the operation that caused it.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) first: Option<usize>,
     /// What its [id](crate::ids) is made of. Empty in a run of format 1.
@@ -86,7 +83,7 @@ pub(crate) struct Entry {
     /// The place of its outcome among those of all branches.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) order: Option<u32>,
-    /// How many of those outcomes had come when it began in a branch.
+    /// How many of those outcomes had come when it began in a branch, or in a remote function.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) seen: u32,
     /// How many scalars of the result its type has ignored at first. A replay must not ignore more.
@@ -124,6 +121,12 @@ pub(crate) struct Entry {
     /// Its places in the queues of [limits](crate::Limit).
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) tickets: Vec<Ticket>,
+    /// Whether a remote function has cancelled it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_withdrawn: bool,
+    /// Whether a resumption has removed its outcome, so that a remote function has to tell its call or its time again.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_reset: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -168,7 +171,7 @@ impl Entry {
 
     /// Whether it has failed permanently.
     pub(crate) fn is_rejected(&self) -> bool {
-        matches!(&self.outcome, Some(Outcome::Stopped(stop)) if stop.cause == Cause::Permanent)
+        matches!(&self.outcome, Some(Outcome::Stopped(stop)) if stop.is_permanent())
     }
 
     /// The hash of the arguments of a step, call, child or compensation. 0 if they are unknown.

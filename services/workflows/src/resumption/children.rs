@@ -26,7 +26,7 @@ pub(super) fn reopen(run: &str, head: &Head, number: usize, entry: &mut Entry) {
     if entry.key.is_empty() {
         entry.key = ids::key_for_numbered(head, number, entry);
     }
-    (entry.outcome, entry.ended, entry.order) = Default::default();
+    (entry.outcome, entry.ended, entry.order, entry.is_withdrawn) = Default::default();
     (entry.failures, entry.error, entry.until, entry.is_blocked) = Default::default();
     entry.rejections = entry.rejections.saturating_add(1);
     if let Some(child) = &mut entry.child {
@@ -65,7 +65,7 @@ pub(super) fn first_uncompensated(journal: &Journal) -> Option<usize> {
     None
 }
 
-fn may_have_effect(entry: &Entry) -> bool {
+pub(super) fn may_have_effect(entry: &Entry) -> bool {
     let is_cancelled = entry.outcome.as_ref().is_some_and(Outcome::is_cancelled);
     match entry.kind {
         Kind::Step => !entry.is_rejected() && (!is_cancelled || entry.failures > 0),
