@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use heck::ToSnakeCase as _;
 use qmesh::{
-    Cause, Code, Codec, Failure, Metadata, NodeRef, Outcome, Reason, Receiver,
+    CallError, Cause, Code, Codec, Failure, Metadata, NodeRef, Outcome, Reason, Receiver, Status,
     raw::{OwnError, RawAnswer, RawBody, RawClient, RawError, RawRequest},
 };
 use qmesh_schema::{Contract, Converter, Format, Method, Part, untyped_to_exact};
@@ -14,11 +14,14 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     catalog::{Callee, Catalog},
-    definition::PACKAGE_MARK,
     frame::{Download, HostFrame, Options, OutboxCall},
     pack::NIL,
+    types::PACKAGE_MARK,
     worker::Worker,
 };
+
+/// How long a turn or a run waits for the contracts of the calls that it stores.
+const CONTRACTS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Answers one `CALL`. Dropping it fails the call.
 pub(crate) struct Responder {
@@ -34,6 +37,13 @@ enum Progress {
     Ended,
 }
 
+/// Why an operation of the host has no value.
+pub(crate) enum Rejection {
+    Failed(Failure),
+    /// The error of the service that the operation has called, with a value.
+    Error(Status, Bytes),
+}
+
 /// A call of a method of the mesh.
 pub(crate) struct Request {
     pub(crate) service: String,
@@ -45,6 +55,10 @@ pub(crate) struct Request {
 
 pub(crate) fn not_sent(reason: Reason, why: impl ToString) -> Failure {
     Failure::new(Outcome::NotSent, reason, why.to_string())
+}
+
+pub(crate) fn invalid(why: impl ToString) -> Failure {
+    not_sent(Reason::BadArguments, why)
 }
 
 /// Makes a call, and sends its result to the worker.
@@ -131,7 +145,7 @@ async fn find_service(
     Ok((callee, Some(limit.saturating_sub(started.elapsed()))))
 }
 
-fn find_method<'a>(contract: &'a Contract, name: &str) -> Result<&'a Method, Failure> {
+pub(crate) fn find_method<'a>(contract: &'a Contract, name: &str) -> Result<&'a Method, Failure> {
     contract.method(name).ok_or_else(|| {
         let unknown = || {
             let known = Vec::from_iter(contract.methods().iter().map(|method| &*method.name)).join(", ");
@@ -210,6 +224,10 @@ fn prepare(
     )
 }
 
+pub(crate) fn contracts_deadline() -> Instant {
+    Instant::now() + CONTRACTS_WAIT_MAX
+}
+
 /// Encodes a call for an outbox. It is checked against its contract, unless that is unavailable until `deadline`: an
 /// outbox must accept calls to a service that is down.
 ///
@@ -228,9 +246,7 @@ pub(crate) async fn prepare_for_outbox(
     };
     let (client, request) = if let Some(Ok(callee)) = callee {
         let method = find_method(&callee.contract, &method)?;
-        let converter = callee.contract.converter(method);
-        let converter =
-            if converter.codec() == Codec::Protobuf { converter } else { converter.with_codec(Codec::Exact) };
+        let converter = stored_converter(&callee.contract, method);
         let arguments = encode_arguments(converter, &service, method, format, arguments)?;
         if method.upload || method.download || method.one_way {
             let why = format!(
@@ -249,6 +265,26 @@ pub(crate) async fn prepare_for_outbox(
     Ok((client?, request))
 }
 
+/// Converts the values of a call that is stored. A Protobuf contract keeps its codec.
+pub(crate) fn stored_converter<'a>(contract: &'a Contract, method: &'a Method) -> Converter<'a> {
+    contract.converter(method).with_codec(Codec::Exact)
+}
+
+impl From<Failure> for Rejection {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+impl From<CallError<Status>> for Rejection {
+    fn from(error: CallError<Status>) -> Self {
+        match error {
+            CallError::Service(status) => Self::Error(status, NIL),
+            CallError::Failed(failure) => Self::Failed(failure),
+        }
+    }
+}
+
 // === impl Responder ===
 
 impl Responder {
@@ -260,6 +296,22 @@ impl Responder {
         match result {
             Ok(value) => self.end_with(&HostFrame::Reply(self.id, &value)),
             Err(failure) => self.end_with(&HostFrame::Failure(self.id, &failure)),
+        }
+    }
+
+    pub(crate) fn finish_operation(&mut self, result: Result<Bytes, Rejection>) {
+        match result {
+            Ok(value) => self.finish(Ok(value)),
+            Err(Rejection::Failed(failure)) => self.finish(Err(failure)),
+            Err(Rejection::Error(Status { code, message, .. }, value)) => {
+                self.end_with(&HostFrame::Error {
+                    id: self.id,
+                    code,
+                    message: &message,
+                    value: &value,
+                    is_internal: false,
+                });
+            }
         }
     }
 

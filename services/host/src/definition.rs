@@ -1,16 +1,24 @@
 //! Turns the service that a worker offers into a description and a contract. Pure.
 
+mod workflow;
+
 use qmesh::{
     Code,
     description::{Description, MethodDescription, ParameterDescription, StateDescription, TypeDescription},
 };
-use qmesh_schema::{Contract, Lock};
+use qmesh_schema::{Contract, Format};
+use qmesh_services::Cron;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Marks a description whose schemas come from a library of another language.
-pub(crate) const PACKAGE_MARK: &str = "package";
+pub(crate) use self::workflow::Workflow;
+use self::workflow::{OfferedSchedule, OfferedWorkflow};
+use crate::{
+    indexes::Index,
+    types::{SingleType, resolve, untyped},
+};
+
 /// The definitions of the error of every method. No class can have these names.
 const STATUS: &str = "qmesh.Status";
 const CODE: &str = "qmesh.Code";
@@ -24,6 +32,7 @@ const SHAPE_DEPTH_MAX: usize = 100;
 pub(crate) struct Definition {
     pub(crate) contract: Contract,
     pub(crate) entity: Option<Entity>,
+    pub(crate) workflow: Option<Workflow>,
     /// Differs between any two definitions.
     pub(crate) digest: u64,
 }
@@ -32,8 +41,9 @@ pub(crate) struct Definition {
 pub(crate) struct Entity {
     pub(crate) state: StateDescription,
     pub(crate) reminders: Vec<String>,
-    /// Has one method, which returns the state.
-    pub(crate) contract: Contract,
+    pub(crate) state_type: SingleType,
+    pub(crate) indexes: Vec<Index>,
+    pub(crate) schedules: Vec<(String, Cron)>,
 }
 
 #[derive(Deserialize)]
@@ -45,6 +55,7 @@ struct OfferedService {
     #[serde(default)]
     definitions: Map<String, Value>,
     entity: Option<OfferedEntity>,
+    workflow: Option<OfferedWorkflow>,
 }
 
 #[derive(Default, Deserialize)]
@@ -55,6 +66,7 @@ struct OfferedMethod {
     parameters: Vec<OfferedParameter>,
     upload: Option<Value>,
     answer: Option<Value>,
+    error_data: Option<Value>,
     download: bool,
     one_way: bool,
     idempotent: bool,
@@ -77,6 +89,10 @@ struct OfferedEntity {
     migrates: Vec<u32>,
     #[serde(default)]
     reminders: Vec<String>,
+    #[serde(default)]
+    indexes: Vec<Index>,
+    #[serde(default)]
+    schedules: Vec<OfferedSchedule>,
 }
 
 /// Expands the references of a schema, and removes what is not stored.
@@ -90,8 +106,8 @@ struct Shape<'a> {
 impl Definition {
     /// # Errors
     /// A message for the author of the service.
-    pub(crate) fn parse(json: &str) -> Result<Self, String> {
-        let OfferedService { name, docs, methods, mut definitions, entity } =
+    pub(crate) fn parse(json: &str, format: Format) -> Result<Self, String> {
+        let OfferedService { name, docs, methods, mut definitions, entity, workflow } =
             serde_json::from_str(json).map_err(|why| format!("the description is malformed: {why}"))?;
         if entity.is_some()
             && let Some(method) = methods.iter().find(|it| it.download && !it.reads)
@@ -102,40 +118,44 @@ impl Definition {
             ));
         }
         let entity = entity.map(|entity| entity.resolve(&definitions)).transpose()?;
+        if workflow.is_some() && (entity.is_some() || !methods.is_empty()) {
+            return Err("a workflow has no methods or entities of its own".to_owned());
+        }
+        let workflow = workflow.map(|workflow| workflow.resolve(&definitions, format)).transpose()?;
         let codes = Vec::from_iter((1..).map_while(Code::from_number));
-        let fields = json!({ "code": reference(CODE), "message": { "type": "string" } });
         definitions.insert(CODE.into(), json!({ "type": "string", "enum": codes }));
-        definitions.insert(
-            STATUS.into(),
-            json!({ "type": "object", "properties": fields, "required": ["code", "message"] }),
-        );
+        definitions.insert(STATUS.into(), status_schema(None));
         let methods = methods.into_iter().map(OfferedMethod::describe).collect::<Result<_, _>>()?;
         let contract = resolve(Description { service: name, docs, methods, definitions, protobuf: None })?;
-        Ok(Self { contract, entity, digest: xxh3_64(json.as_bytes()) })
+        Ok(Self { contract, entity, workflow, digest: xxh3_64(json.as_bytes()) })
     }
 
+    /// The version of what it stores: of its entities, or of its runs.
     pub(crate) fn state_version(&self) -> Option<u32> {
-        self.entity.as_ref().map(|entity| entity.state.version)
+        self.entity
+            .as_ref()
+            .map(|entity| entity.state.version)
+            .or(self.workflow.as_ref().map(|it| it.version))
     }
 }
 
-fn resolve(description: Description) -> Result<Contract, String> {
-    Contract::new(description.with_marks(&[(PACKAGE_MARK, "")]), &Lock::default())
-        .map_err(|why| why.to_string())
+/// A `qmesh::Status`, which may have a further field.
+fn status_schema(data: Option<Value>) -> Value {
+    let mut fields = json!({ "code": reference(CODE), "message": { "type": "string" } });
+    if let Some(data) = data {
+        fields["data"] = data;
+    }
+    json!({ "type": "object", "properties": fields, "required": ["code", "message"] })
 }
 
 fn reference(name: &str) -> Value {
     json!({ "$ref": format!("#/$defs/{name}") })
 }
 
-/// A type as Rust callers see it: any of theirs matches `_`.
-fn untyped(schema: Value) -> TypeDescription {
-    TypeDescription { rust: "_".to_owned(), schema: Some(schema) }
-}
-
 impl OfferedMethod {
     fn describe(self) -> Result<MethodDescription, String> {
-        let Self { name, docs, parameters, upload, answer, download, one_way, idempotent, reads } = self;
+        let Self { name, docs, parameters, upload, answer, error_data, download, one_way, idempotent, reads } =
+            self;
         let is_name = |name: &str| {
             !name.is_empty() && name.chars().all(|it| it.is_alphanumeric() || "_-$".contains(it))
         };
@@ -155,6 +175,7 @@ impl OfferedMethod {
             (false, true) => "-> Receiver<_>",
             (false, false) => "-> _",
         };
+        let error = if error_data.is_some() { status_schema(error_data) } else { reference(STATUS) };
         Ok(MethodDescription {
             signature: format!("{name}({list}) {output}"),
             name,
@@ -162,8 +183,7 @@ impl OfferedMethod {
             parameters,
             upload: upload.map(untyped),
             answer: untyped(answer.filter(|_| !one_way).unwrap_or_else(|| json!({ "type": "null" }))),
-            error: (!one_way)
-                .then(|| TypeDescription { rust: "Status".to_owned(), schema: Some(reference(STATUS)) }),
+            error: (!one_way).then(|| TypeDescription { rust: "Status".to_owned(), schema: Some(error) }),
             download,
             one_way,
             idempotent,
@@ -190,19 +210,21 @@ impl OfferedParameter {
 
 impl OfferedEntity {
     fn resolve(self, definitions: &Map<String, Value>) -> Result<Entity, String> {
-        let Self { schema, version, mut migrates, reminders } = self;
+        let Self { schema, version, mut migrates, reminders, indexes, schedules } = self;
         let shape =
             Shape { definitions, enclosing: Vec::new(), schemas_left: SHAPE_SCHEMAS_MAX }.of(&schema, 0);
         let shape = shape.ok_or("the type of the entity's state is too large; split the entity")?;
-        let methods = vec![
-            OfferedMethod { name: "get".to_owned(), answer: Some(schema), ..Default::default() }
-                .describe()?,
-        ];
-        let methods = methods.into_iter().map(|method| MethodDescription { error: None, ..method }).collect();
-        let (service, definitions) = ("qmesh.State".to_owned(), definitions.clone());
-        let contract = resolve(Description { service, methods, definitions, ..Description::default() })?;
+        indexes.iter().try_for_each(|index| index.check(&shape))?;
+        let state_type = SingleType::new(schema, definitions.clone())?;
+        let schedules = workflow::crons(&schedules)?;
         migrates.sort_unstable();
-        Ok(Entity { state: StateDescription::new(version, migrates, shape), reminders, contract })
+        Ok(Entity {
+            state: StateDescription::new(version, migrates, shape),
+            reminders,
+            state_type,
+            indexes,
+            schedules,
+        })
     }
 }
 

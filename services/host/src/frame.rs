@@ -6,7 +6,7 @@ mod from_worker;
 mod tests;
 
 pub(crate) use self::{
-    from_host::{HostFrame, Invocation, InvocationContext, Target},
+    from_host::{HostFrame, Invocation, InvocationContext, Target, describe},
     from_worker::{Answer, Call, Commit, Download, Hello, Language, Options, OutboxCall, WorkerFrame},
 };
 

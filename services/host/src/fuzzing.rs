@@ -1,12 +1,21 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
 //! feature `__fuzzing`, which is for `fuzz/` alone.
 
-use bytes::BytesMut;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use qmesh::durable::{StoredCall, StoredResponse};
+use qmesh_schema::Format;
+use qmesh_workflows::remote::RemoteCall;
 
 use crate::{
     definition::Definition,
     frame::{Answer, Commit, WorkerFrame},
+    indexes,
     session::split_frame,
+    types::Types,
+    workflows::commands::Parser,
 };
 
 /// What a worker writes to its connection.
@@ -30,9 +39,44 @@ pub fn worker_frames(bytes: &[u8]) {
 
 /// The service that a worker offers. Each of its methods can be called.
 pub fn worker_service(bytes: &[u8]) {
-    if let Ok(Ok(Definition { contract, .. })) = str::from_utf8(bytes).map(Definition::parse) {
+    if let Ok(Ok(Definition { contract, .. })) =
+        str::from_utf8(bytes).map(|it| Definition::parse(it, Format::MessagePack))
+    {
         assert_eq!(contract.methods().len(), contract.description().methods.len());
     }
+}
+
+/// The commands of a workflow, and the value that a worker looks up in an index.
+///
+/// # Panics
+/// If there are more commands than bytes.
+pub fn worker_commands(bytes: &[u8]) {
+    struct Unsent;
+
+    impl RemoteCall for Unsent {
+        fn identity(&self) -> &[u8] {
+            &[]
+        }
+
+        fn store(&self) -> BoxFuture<'_, Result<StoredCall, String>> {
+            unreachable!("parsing stores no call")
+        }
+
+        fn convert<'a>(&'a self, _: &'a StoredResponse) -> BoxFuture<'a, Result<Bytes, String>> {
+            unreachable!("parsing makes no call")
+        }
+    }
+
+    indexes::text_of(bytes);
+    let format = Format::MessagePack;
+    let offered =
+        r#"{"name": "fuzz.Any", "methods": [], "workflow": {"version": 1, "input": {}, "output": {}}}"#;
+    let workflow = Definition::parse(offered, format).ok().and_then(|it| it.workflow).expect("it is valid");
+    let parser =
+        Parser { workflow: &workflow, types: &Types::default(), format, call: &|_| Arc::new(Unsent) };
+    assert!(
+        parser.parse(Bytes::copy_from_slice(bytes)).ok().is_none_or(|commands| commands.len() < bytes.len())
+    );
 }
 
 #[cfg(test)]
@@ -40,4 +84,5 @@ qmesh_test_support::fuzz_test! {
     "worker_";
     worker_frames: 128 << 10,
     worker_service: 4 << 20,
+    worker_commands: 4 << 20,
 }

@@ -14,34 +14,33 @@ use qmesh::{
     trace::TraceParent,
 };
 use qmesh_ingress::open_ended::OpenEnded;
-use qmesh_schema::{Contract, ConvertError, Converter, Format, Part, untyped_from_exact};
-use tokio::{
-    sync::broadcast,
-    time::{Instant, sleep},
-};
+use qmesh_schema::{ConvertError, Converter, Format, Part, untyped_from_exact};
+use qmesh_services::mailbox::Outbox as _;
+use tokio::{sync::broadcast, time::sleep};
 
 use crate::{
-    calls::prepare_for_outbox,
+    calls::{contracts_deadline, prepare_for_outbox},
     catalog::Catalog,
     definition::{Definition, Entity},
     frame::{Answer, Commit, Invocation, InvocationContext, Target},
-    pack::NIL,
+    messages::SendRequest,
+    pack::{NIL, Writer, decode},
     pool::{Offer, Pool},
     worker::{CHECK_EVERY, Open, Running, Worker},
 };
 
 /// Maximum finished reminders that a test has not looked at yet. It misses further ones.
 const REMINDED_MAX: usize = 1024;
-/// How long a turn waits for the contracts of its outbox's receivers.
-const CONTRACTS_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long an entity waits for the end of a handler that its exclusive timeout has cancelled.
 const CANCEL_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The reminder with which a worker only migrates a state.
+const MIGRATION: &str = "@migrate";
 
 /// One version of a service, with the workers that offer it.
 pub(crate) struct Version {
     pub(crate) definition: Definition,
     pub(crate) pool: Pool,
-    catalog: Arc<Catalog>,
+    pub(crate) catalog: Arc<Catalog>,
     pub(crate) reminded: broadcast::Sender<Reminded>,
 }
 
@@ -134,7 +133,9 @@ impl Version {
                 };
                 (Ok(body.into()), commit)
             }
-            Answer::Error { status, commit } => (Err(own_error(status, codec)), commit),
+            Answer::Error { status, data, commit } => {
+                (Err(own_error(status, data, converter, format)?), commit)
+            }
             Answer::Failed(failure) => return Err(failure.into()),
         };
         if let (Some(state), Some(commit), false) = (state, commit, method.reads_only) {
@@ -216,13 +217,14 @@ impl Version {
 
     /// Returns the version of a stored state, and its value for a worker.
     fn load(&self, state: &RawState, format: Format) -> Result<Option<(u32, Bytes)>, Failure> {
-        let (Entity { state: described, contract, .. }, Some(value)) = (self.entity(), state.get()) else {
+        let (Entity { state: described, state_type, .. }, Some(value)) = (self.entity(), state.get()) else {
             return Ok(None);
         };
         let version = state.older_version().unwrap_or(described.version);
         let converted = match state.older_version() {
             Some(_) => untyped_from_exact(format, value.clone()).map_err(|why| why.to_string()),
-            None => state_converter(contract)
+            None => state_type
+                .converter(Codec::Exact)
                 .stored_to_worker(Part::Answer, format, value.clone())
                 .map_err(|why| why.to_string()),
         };
@@ -249,10 +251,11 @@ impl Version {
                 format!("the handler ran, but nothing was stored: {why}"),
             )
         };
-        let Commit { state: changed, reminders, outbox, deletes } =
+        let Commit { state: changed, reminders, outbox, messages, deletes } =
             Commit::parse(commit).map_err(|why| invalid(&why))?;
         if let Some(changed) = changed {
-            let stored = state_converter(&self.entity().contract).from_handler(Part::Answer, format, changed);
+            let stored =
+                self.entity().state_type.converter(Codec::Exact).from_handler(Part::Answer, format, changed);
             state
                 .set(stored.map_err(|why| invalid(&format_args!("the state does not fit its type: {why}")))?);
         }
@@ -262,12 +265,16 @@ impl Version {
                 None => cx.cancel_reminder(&name),
             }
         }
-        let terms = (format, Instant::now() + CONTRACTS_WAIT_MAX);
+        let terms = (format, contracts_deadline());
         for call in outbox {
             let until_ok = call.until_ok;
             let prepared = Box::pin(prepare_for_outbox(&cx.node_ref(), &self.catalog, terms, call)).await;
             let (client, request) = prepared.map_err(|why| invalid(&why.detail()))?;
             client.after_commit(cx, request, until_ok);
+        }
+        for message in messages {
+            let message = decode::<SendRequest>(&message).map_err(|why| invalid(&why))?.into_message();
+            cx.send(message).map_err(|why| invalid(&why))?;
         }
         if deletes {
             cx.delete_entity();
@@ -285,10 +292,6 @@ async fn stop_hung(cx: &Context, name: &str, limit: Duration, running: &mut Runn
     let pid = running.worker.pid;
     tracing::warn!(target: "qmesh::host", service = cx.service(), key = cx.key(), pid, has_ended, "{why}");
     Failure::new(Outcome::Unknown, Reason::Panicked, why)
-}
-
-fn state_converter(contract: &Contract) -> Converter<'_> {
-    contract.converter(&contract.methods()[0]).with_codec(Codec::Exact)
 }
 
 fn context(cx: &Context) -> InvocationContext<'_> {
@@ -312,10 +315,23 @@ fn bad_result(why: ConvertError) -> Failure {
     )
 }
 
-fn own_error(status: Status, codec: Codec) -> RawError {
-    let value = codec.encode(&status).expect("each codec of the service can encode a status").into();
-    OwnError { value, code: Some(status.code), text: status.message, metadata: AnswerMetadata::default() }
-        .into()
+fn own_error(
+    status: Status,
+    data: Option<Bytes>,
+    converter: Converter<'_>,
+    format: Format,
+) -> Result<RawError, Failure> {
+    let value = if let Some(data) = data {
+        let mut error = Vec::new();
+        let mut writer = Writer(&mut error);
+        writer.map(3).value("code").value(&status.code).value("message").value(&status.message);
+        writer.value("data").encoded(&data);
+        converter.from_handler(Part::Error, format, error.into()).map_err(bad_result)?
+    } else {
+        converter.codec().encode(&status).expect("each codec of the service can encode a status").into()
+    };
+    Ok(OwnError { value, code: Some(status.code), text: status.message, metadata: AnswerMetadata::default() }
+        .into())
 }
 
 // === impl Handler ===
@@ -338,11 +354,22 @@ impl RawEntities for Handler {
 
     fn remind<'a>(&'a self, cx: &'a Context, state: &'a mut RawState) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
-            let name = cx.reminder().unwrap_or_default();
+            let reminder = cx.reminder().unwrap_or_default();
+            let of_schedule = reminder.strip_prefix('@').and_then(|schedule| schedule.split(' ').next());
+            let name = of_schedule.unwrap_or(&reminder).to_owned();
             let result = self.0.remind(cx, state, &name).await.map_err(|failure| failure.detail().to_owned());
             // Only a test listens.
             drop(self.0.reminded.send(Reminded { key: cx.key().to_owned(), name, result: result.clone() }));
             result
+        })
+    }
+
+    fn migrate<'a>(&'a self, cx: &'a Context, state: &'a mut RawState) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Err(failure) = self.0.remind(cx, state, MIGRATION).await {
+                let (service, key, why) = (cx.service(), cx.key(), failure.detail());
+                tracing::warn!(target: "qmesh::host", service, key, why, "an entity cannot be migrated, so it may lack an index");
+            }
         })
     }
 }

@@ -6,12 +6,15 @@
 //! # Modules, in reading order
 //! - `log`: a worker's log records
 //! - `pack`, `frame`: the protocol's encoding. Pure
+//! - `types`, `indexes`: the types of single values, and the indexes of a state. Pure
 //! - `definition`: the description and the contract of a service that a worker offers. Pure
 //! - `worker`: one connection, with its open calls and streams
 //! - `pool`: chooses among the workers of a service
 //! - `catalog`, `calls`: a worker's calls into the mesh
-//! - `handler`, `services`: the calls that workers serve, and the lifetime of their services
 //! - `messages`: mailboxes and topics
+//! - `handler`: the calls that workers serve
+//! - `workflows`: the functions of workflows, and requests to runs
+//! - `services`: the lifetime of services and workflows
 //! - `members`, `operations`, `session`, `port`, `host`: attaching and leaving
 
 mod calls;
@@ -23,6 +26,7 @@ mod frame;
 pub mod fuzzing;
 mod handler;
 mod host;
+mod indexes;
 mod log;
 mod members;
 mod messages;
@@ -32,7 +36,9 @@ mod pool;
 mod port;
 mod services;
 mod session;
+mod types;
 mod worker;
+mod workflows;
 
 pub use host::Host;
 pub use port::{Claim, Endpoint, Port, PortError};

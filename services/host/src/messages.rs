@@ -91,18 +91,24 @@ struct TopicMessage<'a> {
     interrupted: bool,
 }
 
+impl SendRequest {
+    pub(crate) fn into_message(self) -> mailbox::Message {
+        let Self { mailbox, payload, id, key, delay_ms, ttl_ms, content_type, headers } = self;
+        let mut message = id.into_iter().fold(mailbox::Message::to(mailbox, payload), mailbox::Message::id);
+        (message.key, message.content_type, message.headers) =
+            (key, content_type, headers.unwrap_or_default());
+        (message.delay_ms, message.ttl_ms) = (delay_ms.map(|it| it.0), ttl_ms.map(|it| it.0));
+        message
+    }
+}
+
 impl Messages {
     pub(crate) fn new(node: NodeRef, topics: Topics) -> Self {
         Self { mailboxes: Mailboxes::new(&node), node, topics, serves_topics: OnceCell::new() }
     }
 
     pub(crate) async fn send(&self, request: SendRequest) -> Result<Bytes, Failure> {
-        let SendRequest { mailbox, payload, id, key, delay_ms, ttl_ms, content_type, headers } = request;
-        let mut message = id.into_iter().fold(mailbox::Message::to(mailbox, payload), mailbox::Message::id);
-        (message.key, message.content_type, message.headers) =
-            (key, content_type, headers.unwrap_or_default());
-        (message.delay_ms, message.ttl_ms) = (delay_ms.map(|it| it.0), ttl_ms.map(|it| it.0));
-        let receipt = self.mailboxes.send(message).await.map_err(mailbox_failure)?;
+        let receipt = self.mailboxes.send(request.into_message()).await.map_err(mailbox_failure)?;
         Ok(encode(&Receipt { id: receipt.id, is_repeat: receipt.is_repeat }))
     }
 
@@ -282,7 +288,9 @@ async fn deliver(offer: &Arc<Offer>, delivery: Delivery) {
         unix_ms: delivery.unix_ms,
     });
     let (mailbox, id) = (recipient.clone(), id.clone());
-    let settled = match delivery.within(invoke(offer, &delivery.sender, &arguments)).await {
+    // The default scope is the node, so a redelivery to another node would take effect again.
+    let call = Open::with_key_scope(format!("mailbox/{mailbox}"));
+    let settled = match delivery.within(invoke(offer, call, &delivery.sender, &arguments)).await {
         Ok(Answer::Reply { .. }) => delivery.ack().await,
         Ok(Answer::Error { status, .. }) => delivery.reject(&status.message).await,
         Ok(Answer::Failed(failure)) => delivery.fail(failure.detail()).await,
@@ -337,7 +345,7 @@ async fn notify(offer: &Arc<Offer>, message: &topics::Message, arguments: &[u8])
     let operation = || MessageOperation::new(OperationType::Process, "process", message.topic());
     let mut span = node.message_span(operation().created(message.trace_parent()));
     let since = Instant::now();
-    let invoking = invoke(offer, message.publisher(), arguments);
+    let invoking = invoke(offer, Open::default(), message.publisher(), arguments);
     let answer = match &span {
         Some(span) => span.within(invoking).await,
         None => invoking.await,
@@ -379,12 +387,12 @@ fn headers_for_handler<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>) ->
 }
 
 /// Runs a handler for a message, within the current trace.
-async fn invoke(offer: &Arc<Offer>, sender: &str, arguments: &[u8]) -> Result<Answer, Failure> {
+async fn invoke(offer: &Arc<Offer>, call: Open, sender: &str, arguments: &[u8]) -> Result<Answer, Failure> {
     let (traceparent, tracestate) = TraceParent::resumable().header_values_with_placeholder();
     let context =
         InvocationContext { caller: sender.to_owned(), traceparent, tracestate, ..Default::default() };
     let invocation = Invocation { target: Target::Method(0), context, state: None, arguments };
-    let mut running = offer.slot().invoke(Open::default(), &invocation)?;
+    let mut running = offer.slot().invoke(call, &invocation)?;
     let answer = running.answer().await;
     running.detach_nested();
     Ok(answer)

@@ -4,23 +4,26 @@ use std::{collections::BTreeMap, num::NonZeroU32, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh::{CallError, Failure, NodeRef, Outcome, Reason};
+use qmesh::{CallError, Failure, NodeRef, Outcome, Reason, Status, durable::Schedule as _};
 use qmesh_services::topics::Topics;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 use tokio::time::timeout;
 
 use crate::{
-    calls::not_sent,
+    calls::{Rejection, invalid, not_sent},
     catalog::Catalog,
     definition::Definition,
-    frame::HostFrame,
+    frame::{HostFrame, Options},
+    handler::Version,
+    indexes,
     members::Members,
     messages::Messages,
-    pack::{NIL, Number, decode},
+    pack::{Fields, NIL, Number, decode, encode},
     pool::{Limits, Offer},
     services::Services,
     worker::Worker,
+    workflows::Workflows,
 };
 
 /// Maximum services and consumers of one worker.
@@ -35,6 +38,7 @@ pub(crate) struct Shared {
     pub(crate) catalog: Arc<Catalog>,
     pub(crate) services: Arc<Services>,
     messages: Messages,
+    workflows: Arc<Workflows>,
 }
 
 /// A worker with its offers.
@@ -50,7 +54,9 @@ pub(crate) struct Offering {
     concurrency: Option<NonZeroU32>,
     strict: Option<bool>,
     exclusive_timeout_ms: Option<Number>,
+    warm_up: Option<bool>,
     service: Option<String>,
+    exported: Option<String>,
     mailbox: Option<String>,
     lease_ms: Option<Number>,
     filter: Option<String>,
@@ -71,6 +77,7 @@ impl Offering {
             // Older packages do not say whether their program has set the limit.
             is_strict: self.strict.unwrap_or(true),
             exclusive_timeout: self.exclusive_timeout_ms.map(|millis| Duration::from_millis(millis.0)),
+            warms_up: self.warm_up == Some(true),
         }
     }
 }
@@ -78,12 +85,19 @@ impl Offering {
 impl Shared {
     pub(crate) fn new(node: NodeRef, topics: Topics) -> Self {
         let (members, catalog) = (Members::new(), Arc::new(Catalog::new(node.clone())));
-        let services = Arc::new(Services::new(node.clone(), Arc::clone(&catalog), members.closing.clone()));
-        Self { messages: Messages::new(node.clone(), topics), node, members, catalog, services }
+        let workflows = Arc::new(Workflows::new(node.clone()));
+        let services = Services::new(
+            node.clone(),
+            Arc::clone(&catalog),
+            Arc::clone(&workflows),
+            members.closing.clone(),
+        );
+        let services = Arc::new(services);
+        Self { messages: Messages::new(node.clone(), topics), node, members, catalog, services, workflows }
     }
 
     async fn serve(&self, offer: Arc<Offer>, service: &str) -> Result<(), Failure> {
-        let definition = Definition::parse(service).map_err(invalid)?;
+        let definition = Definition::parse(service, offer.worker.format).map_err(invalid)?;
         match offer.limits.exclusive_timeout {
             Some(Duration::ZERO) => return Err(invalid("the exclusive timeout must be above zero")),
             Some(_) if definition.entity.is_none() => {
@@ -93,21 +107,59 @@ impl Shared {
             }
             _ => {}
         }
-        let (name, mut changes) = (definition.contract.name().to_owned(), self.node.directory().watch());
+        let (name, is_ready) = (definition.contract.name().to_owned(), offer.is_ready());
         self.services
             .add(offer, definition)
             .await
             .map_err(|why| invalid(format!("cannot serve {name}: {why}")))?;
+        if is_ready {
+            self.listed(&name).await;
+        }
+        Ok(())
+    }
+
+    async fn listed(&self, name: &str) {
+        let mut changes = self.node.directory().watch();
         let listed = async {
-            while !self.node.directory().snapshot().endpoints(&name).iter().any(|it| it.id == self.node.id())
-            {
+            while !self.node.directory().snapshot().endpoints(name).iter().any(|it| it.id == self.node.id()) {
                 changes.next().await;
             }
         };
         if timeout(LISTING_WAIT_MAX, listed).await.is_err() {
             tracing::warn!(target: "qmesh::host", service = name, "the service is not ready yet; `qmesh doctor` says why");
         }
-        Ok(())
+    }
+
+    async fn find(&self, arguments: Bytes) -> Result<Bytes, Rejection> {
+        let fields = Fields::of(arguments).map_err(invalid)?;
+        let text = |key| fields.read::<Option<String>>(key).map_err(invalid);
+        let value = indexes::text_of(&fields.value("value"))
+            .ok_or_else(|| invalid("an indexed value is a string, an integer or a boolean"))?;
+        let Number(limit) = fields.read("limit").map_err(invalid)?;
+        let page =
+            json!({ "index": text("index")?, "value": value, "after": text("after")?, "limit": limit });
+        let state = self.node.dynamic(&format!("state.{}", text("service")?.unwrap_or_default()));
+        match state.call("find", &page).await {
+            Ok(keys) => Ok(encode(&keys)),
+            Err(CallError::Failed(failure)) => Err(failure.into()),
+            Err(CallError::Service(error)) => {
+                let status = serde_json::from_value::<Status>(error.0).map_err(invalid)?;
+                Err(Rejection::Error(status, NIL))
+            }
+        }
+    }
+
+    /// The offer is in no service, so it only gets these replays.
+    async fn replay_runs(&self, worker: &Arc<Worker>, offering: Offering) -> Result<Bytes, Rejection> {
+        let offer = Offer::new(worker, offering.offer.0, offering.limits());
+        let definition =
+            Definition::parse(&offering.service.unwrap_or_default(), worker.format).map_err(invalid)?;
+        if definition.workflow.is_none() {
+            return Err(invalid("only a workflow has runs").into());
+        }
+        let version = Arc::new(Version::new(definition, Arc::clone(&self.catalog)));
+        version.pool.add(offer);
+        self.workflows.replay(&version, &offering.exported.unwrap_or_default()).await
     }
 
     async fn run_reminder(&self, Reminder { service, key, name }: Reminder) -> Result<(), Failure> {
@@ -115,7 +167,11 @@ impl Shared {
         let version = version.ok_or_else(|| invalid(format!("this node has no entities of {service}")))?;
         let mut reminded = version.reminded.subscribe();
         let state = self.node.dynamic(&format!("state.{service}")).at(self.node.name());
-        match state.call("run_now", &json!({ "key": key, "id": name })).await {
+        let schedules = version.definition.entity.iter().flat_map(|entity| &entity.schedules);
+        let mut schedules = schedules.filter(|(schedule, _)| *schedule == name);
+        let id =
+            schedules.next().map_or_else(|| name.clone(), |(_, cron)| format!("@{name} {}", cron.name()));
+        match state.call("run_now", &json!({ "key": key, "id": id })).await {
             Ok(is_here) if is_here == true => {}
             Ok(_) => return Err(invalid(format!("the entity {key:?} is on another node"))),
             Err(CallError::Failed(failure)) => return Err(failure),
@@ -137,10 +193,26 @@ impl Operations {
     }
 
     /// Runs any operation but `leave`, and returns its value.
-    pub(crate) async fn run(&self, method: &str, arguments: &[u8]) -> Result<Bytes, Failure> {
-        let Shared { messages, .. } = &*self.shared;
+    pub(crate) async fn run(
+        &self,
+        method: &str,
+        options: &Options,
+        encoded: Bytes,
+    ) -> Result<Bytes, Rejection> {
+        let (Shared { messages, workflows, .. }, arguments) = (&*self.shared, &*encoded);
         match method {
-            "send" => return Box::pin(messages.send(parse(arguments)?)).await,
+            "send" => return Ok(Box::pin(messages.send(parse(arguments)?)).await?),
+            "find" => return Box::pin(self.shared.find(encoded)).await,
+            "replay_runs" => return Box::pin(self.shared.replay_runs(&self.worker, parse(arguments)?)).await,
+            "start_run" | "signal_run" | "await_run" | "heartbeat" | "skip_time" => {
+                let fields = Fields::of(encoded).map_err(invalid)?;
+                return Box::pin(workflows.request(method, &fields, options, self.worker.format)).await;
+            }
+            "ready" => {
+                let offer = self.offers.lock().get(&parse::<Offering>(arguments)?.offer.0).cloned();
+                let service = offer.and_then(|offer| self.shared.services.set_ready(&offer));
+                self.shared.listed(&service.ok_or_else(|| invalid("the worker serves no such offer"))?).await;
+            }
             "publish" => Box::pin(messages.publish(parse(arguments)?)).await?,
             "serve" | "consume" | "subscribe" => Box::pin(self.offer(method, parse(arguments)?)).await?,
             "withdraw" => {
@@ -149,7 +221,9 @@ impl Operations {
             }
             "run_reminder" => Box::pin(self.shared.run_reminder(parse(arguments)?)).await?,
             _ => {
-                return Err(not_sent(Reason::UnknownMethod, format!("the host has no operation `{method}`")));
+                return Err(
+                    not_sent(Reason::UnknownMethod, format!("the host has no operation `{method}`")).into()
+                );
             }
         }
         Ok(NIL)
@@ -215,8 +289,4 @@ impl Operations {
 
 fn parse<T: DeserializeOwned>(arguments: &[u8]) -> Result<T, Failure> {
     decode(arguments).map_err(invalid)
-}
-
-fn invalid(why: impl ToString) -> Failure {
-    not_sent(Reason::BadArguments, why)
 }

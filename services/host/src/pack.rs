@@ -1,5 +1,7 @@
 //! Reads and writes the MessagePack of frames, and leaves the values in them encoded. Pure.
 
+use std::{collections::BTreeMap, time::Duration};
+
 use bytes::{Buf as _, Bytes};
 use qmesh::Codec;
 use rmp::Marker;
@@ -23,6 +25,9 @@ pub(crate) struct Elements {
     bytes: Bytes,
     count: u64,
 }
+
+/// The values of a map, still encoded. Those that are missing are nil.
+pub(crate) struct Fields(BTreeMap<String, Bytes>);
 
 /// Appends elements to a frame.
 pub(crate) struct Writer<'a>(pub(crate) &'a mut Vec<u8>);
@@ -60,12 +65,38 @@ impl Elements {
         Ok(Some(self.value()?).filter(|value| *value != NIL))
     }
 
+    pub(crate) fn rest(mut self) -> Parsed<Vec<Bytes>> {
+        let mut values = Vec::new();
+        while !self.is_empty() {
+            values.push(self.value()?);
+        }
+        Ok(values)
+    }
+
     pub(crate) fn read<T: DeserializeOwned>(&mut self) -> Parsed<T> {
         decode(&self.value()?)
     }
 
     pub(crate) fn number(&mut self) -> Parsed<u64> {
         self.read().map(|Number(number)| number)
+    }
+}
+
+impl Fields {
+    pub(crate) fn of(map: Bytes) -> Parsed<Self> {
+        let (mut entries, mut fields) = (Elements::of_map(map)?, BTreeMap::new());
+        while !entries.is_empty() {
+            fields.insert(entries.read()?, entries.value()?);
+        }
+        Ok(Self(fields))
+    }
+
+    pub(crate) fn value(&self, key: &str) -> Bytes {
+        self.0.get(key).cloned().unwrap_or(NIL)
+    }
+
+    pub(crate) fn read<T: DeserializeOwned>(&self, key: &str) -> Parsed<T> {
+        decode(&self.value(key)).map_err(|why| Malformed(format!("`{key}`: {why}")))
     }
 }
 
@@ -132,6 +163,11 @@ impl Writer<'_> {
         self
     }
 
+    pub(crate) fn map(&mut self, length: u8) -> &mut Self {
+        self.0.push(Marker::FixMap(length).to_u8());
+        self
+    }
+
     /// Appends an encoded value.
     pub(crate) fn encoded(&mut self, value: &[u8]) -> &mut Self {
         self.0.extend_from_slice(value);
@@ -141,6 +177,12 @@ impl Writer<'_> {
     pub(crate) fn value(&mut self, value: &(impl Serialize + ?Sized)) -> &mut Self {
         Codec::MessagePack.append(value, self.0).expect("the protocol's own types can be encoded");
         self
+    }
+}
+
+impl Number {
+    pub(crate) const fn millis(self) -> Duration {
+        Duration::from_millis(self.0)
     }
 }
 

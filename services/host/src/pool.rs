@@ -41,6 +41,8 @@ pub(crate) struct Limits {
     /// limit, and handlers do not count during their nested calls.
     pub(crate) is_strict: bool,
     pub(crate) exclusive_timeout: Option<Duration>,
+    /// Whether the offer gets no calls until its worker says that it is ready.
+    pub(crate) warms_up: bool,
 }
 
 /// A service or a consumer in one worker.
@@ -52,6 +54,8 @@ pub(crate) struct Offer {
     busy: Mutex<BTreeMap<usize, BTreeMap<u64, Instant>>>,
     /// The invocations that the worker has not answered.
     active: AtomicUsize,
+    /// Whether the worker has finished its warm-up.
+    is_ready: AtomicBool,
     /// Cancelled when the worker withdraws the offer, or disconnects.
     pub(crate) withdrawn: CancellationToken,
     /// Tracks everything for which a withdrawal waits.
@@ -99,6 +103,7 @@ impl Offer {
             limits,
             busy: Mutex::default(),
             active: AtomicUsize::new(0),
+            is_ready: AtomicBool::new(!limits.warms_up),
             withdrawn: CancellationToken::new(),
             uses: TaskTracker::new(),
         })
@@ -124,6 +129,14 @@ impl Offer {
         busy.len() < self.limits.concurrency
     }
 
+    pub(crate) fn is_ready(&self) -> bool {
+        self.is_ready.load(Relaxed)
+    }
+
+    pub(crate) fn set_ready(&self) {
+        self.is_ready.store(true, Relaxed);
+    }
+
     pub(crate) fn is_withdrawn(&self) -> bool {
         self.withdrawn.is_cancelled()
     }
@@ -146,7 +159,7 @@ impl Pool {
 
     pub(crate) fn add(&self, offer: Arc<Offer>) {
         self.offers.lock().push(offer);
-        self.released.notify_waiters();
+        self.notify();
     }
 
     pub(crate) fn remove(&self, offer: &Arc<Offer>) {
@@ -186,6 +199,33 @@ impl Pool {
         timeout_at(deadline.checked_sub(REPORT_TIME).unwrap_or(deadline), waiting).await.unwrap_or_else(late)
     }
 
+    /// Waits for an offer that is ready and stays, and whose worker is responsive. Such offers take turns.
+    pub(crate) async fn choose(&self) -> Arc<Offer> {
+        let is_usable =
+            |offer: &Arc<Offer>| offer.is_ready() && !offer.is_withdrawn() && offer.worker.is_responsive();
+        loop {
+            let released = self.released.notified();
+            {
+                let mut offers = self.offers.lock();
+                if let Some(index) = offers.iter().position(is_usable) {
+                    let offer = Arc::clone(&offers[index]);
+                    offers[index..].rotate_left(1);
+                    return offer;
+                }
+            }
+            let _check_again = timeout(CHECK_EVERY, released).await;
+        }
+    }
+
+    pub(crate) fn has_ready_offer(&self) -> bool {
+        self.offers.lock().iter().any(|offer| offer.is_ready())
+    }
+
+    /// Makes the calls that wait look at the offers again.
+    pub(crate) fn notify(&self) {
+        self.released.notify_waiters();
+    }
+
     /// The slots that a deadlock would use up, or `usize::MAX` if a handler returns its slot during a nested call.
     pub(crate) fn strict_slots(&self) -> usize {
         let slots = |offer: &Arc<Offer>| offer.limits.is_strict.then_some(offer.limits.concurrency);
@@ -216,7 +256,7 @@ impl Pool {
         let usable = offers
             .iter()
             .enumerate()
-            .filter(|(_, offer)| offer.has_room(method) && offer.worker.is_responsive());
+            .filter(|(_, offer)| offer.is_ready() && offer.has_room(method) && offer.worker.is_responsive());
         let (index, offer) = usable.min_by_key(|(_, offer)| (offer.is_withdrawn(), load(offer)))?;
         let mut slot = offer.slot();
         slot.released = Some(Arc::clone(&self.released));

@@ -2,13 +2,14 @@
 
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use qmesh::{
-    Codec, NodeRef,
+    Codec, NodeRef, Server,
     diagnostics::Warning,
     raw::{RawServer, Served},
 };
@@ -25,6 +26,7 @@ use crate::{
     handler::{Handler, Version},
     pool::Offer,
     worker::CHECK_EVERY,
+    workflows::Workflows,
 };
 
 const CODECS: [Codec; 3] = [Codec::Exact, Codec::MessagePack, Codec::Json];
@@ -40,6 +42,7 @@ const START_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) struct Services {
     node: NodeRef,
     catalog: Arc<Catalog>,
+    workflows: Arc<Workflows>,
     /// The offers of each service, from the oldest to the newest. A name is here exactly while its loop runs.
     offers: Mutex<BTreeMap<String, Vec<Offered>>>,
     /// Notified when an offer is added or withdrawn.
@@ -67,8 +70,13 @@ struct Instance {
 }
 
 impl Services {
-    pub(crate) fn new(node: NodeRef, catalog: Arc<Catalog>, closing: CancellationToken) -> Self {
-        Self { node, catalog, offers: Mutex::default(), changed: Notify::new(), closing }
+    pub(crate) fn new(
+        node: NodeRef,
+        catalog: Arc<Catalog>,
+        workflows: Arc<Workflows>,
+        closing: CancellationToken,
+    ) -> Self {
+        Self { node, catalog, workflows, offers: Mutex::default(), changed: Notify::new(), closing }
     }
 
     /// Adds an offer, and waits until the node serves it or a newer one.
@@ -110,9 +118,56 @@ impl Services {
         has_started.await.unwrap_or_else(|_| Err("the offer was withdrawn".to_owned()))
     }
 
+    /// Lets an offer get calls. Returns the name of its service, if it is of one.
+    pub(crate) fn set_ready(&self, offer: &Arc<Offer>) -> Option<String> {
+        offer.set_ready();
+        let services = self.offers.lock();
+        let Offered { version, .. } = services.values().flatten().find(|it| Arc::ptr_eq(&it.offer, offer))?;
+        version.pool.notify();
+        self.changed.notify_waiters();
+        Some(version.definition.contract.name().to_owned())
+    }
+
     /// The preferred version of a service.
     pub(crate) fn version(&self, service: &str) -> Option<Arc<Version>> {
         Some(Arc::clone(&preferred(self.offers.lock().get(service)?.iter())?.version))
+    }
+
+    async fn serve(&self, version: &Arc<Version>) -> Result<Served, String> {
+        let Definition { contract, entity, workflow, digest } = &version.definition;
+        let (description, handler) = (contract.description().clone(), Handler(Arc::clone(version)));
+        // This keeps the service out of the directory until one of its workers is ready.
+        let warm_up = (!version.pool.has_ready_offer()).then(|| {
+            let version = Arc::clone(version);
+            move |_| until_ready(Arc::clone(&version))
+        });
+        let warm_up = warm_up.into_iter();
+        let served = if workflow.is_some() {
+            let server = self.workflows.server(version).durable(Configured);
+            self.node.serve(warm_up.fold(server, Server::ready_when)).await
+        } else if let Some(Entity { state, reminders, indexes, schedules, .. }) = entity {
+            let server = RawServer::durable(
+                description,
+                &CODECS,
+                state.clone(),
+                reminders,
+                Configured,
+                Arc::new(handler),
+            );
+            let mut server = server.map_err(|why| why.to_string())?.schema_digest(*digest);
+            for index in indexes.iter().cloned() {
+                server = server.raw_index(&index.name.clone(), move |state| index.values(state));
+            }
+            for (name, cron) in schedules {
+                server = server.raw_schedule(name, cron.clone());
+            }
+            self.node.serve(warm_up.fold(server, Server::ready_when)).await
+        } else {
+            let server = RawServer::new(description, &CODECS, move || Handler(Arc::clone(&handler.0)));
+            let server = server.map_err(|why| why.to_string())?.schema_digest(*digest);
+            self.node.serve(warm_up.fold(server, Server::ready_when)).await
+        };
+        served.map_err(|why| why.to_string())
     }
 
     /// The findings for `qmesh doctor`.
@@ -128,7 +183,7 @@ impl Services {
                         format!("the event loop of the worker with the pid {} is blocked", offer.worker.pid),
                         "move blocking or long work to a thread, or check whether the process is paused",
                     )
-                } else if version.definition.digest != serving.version.definition.digest {
+                } else if offer.is_ready() && version.definition.digest != serving.version.definition.digest {
                     let (own, other) = (offer.worker.pid, serving.offer.worker.pid);
                     (
                         format!(
@@ -147,9 +202,9 @@ impl Services {
     }
 }
 
-/// The newest offer, unless an older one has a higher version of the state: only that can read all entities.
+/// The newest offer that is ready, unless an older one has a higher version of the state: only that can read all entities.
 fn preferred<'a>(offers: impl Iterator<Item = &'a Offered>) -> Option<&'a Offered> {
-    offers.max_by_key(|it| it.version.definition.state_version())
+    offers.max_by_key(|it| (it.offer.is_ready(), it.version.definition.state_version()))
 }
 
 // === impl Instance ===
@@ -191,7 +246,9 @@ impl Instance {
     /// Returns the version that the node should serve now. Later withdrawals are left to the next round.
     fn wanted(&mut self, withdrawn: &[Arc<Offer>]) -> Option<Arc<Version>> {
         let (node, running) = (&self.services.node, self.running.as_ref().map(|(version, _)| version));
-        let is_last = node.directory().snapshot().endpoints(&self.name).iter().all(|it| it.id == node.id());
+        let snapshot = node.directory().snapshot();
+        let is_last = snapshot.endpoints(&self.name).iter().all(|it| it.id == node.id());
+        let is_listed = snapshot.endpoints(&self.name).iter().any(|it| it.id == node.id());
         self.with_offers(|offers| {
             // A successor of the last worker joins the pool in which the calls wait.
             for offered in offers.iter_mut() {
@@ -207,7 +264,9 @@ impl Instance {
                 return running.filter(|_| is_last && Instant::now() < self.awaits_worker_until).cloned();
             };
             let is_usable = |it: &Offered| {
-                Arc::ptr_eq(&it.version, &newest.version) && it.offer.worker.lag() < UNRESPONSIVE_MAX
+                Arc::ptr_eq(&it.version, &newest.version)
+                    && it.offer.worker.lag() < UNRESPONSIVE_MAX
+                    && (it.offer.is_ready() || !is_listed)
             };
             (is_last || live.any(is_usable)).then(|| Arc::clone(&newest.version))
         })
@@ -234,8 +293,7 @@ impl Instance {
         }
         if let (Some(version), None) = (wanted, &self.running) {
             version.pool.is_stopping.store(false, Relaxed);
-            let served =
-                serve(&self.services.node, &version).await.map_err(|why| (Arc::clone(&version), why))?;
+            let served = self.services.serve(&version).await.map_err(|why| (Arc::clone(&version), why))?;
             self.running = Some((version, served));
         }
         Ok(())
@@ -257,6 +315,7 @@ impl Instance {
         offers.retain_mut(|offered| {
             let failed = result.as_ref().err().filter(|(version, _)| Arc::ptr_eq(version, &offered.version));
             let is_answered = failed.is_some()
+                || (running.is_some() && !offered.offer.is_ready())
                 || answered.is_some_and(|last| index <= last)
                 || running.is_some_and(|it| {
                     offered.version.definition.state_version() < it.definition.state_version()
@@ -276,16 +335,7 @@ impl Instance {
     }
 }
 
-async fn serve(node: &NodeRef, version: &Arc<Version>) -> Result<Served, String> {
-    let Definition { contract, entity, digest } = &version.definition;
-    let (description, version) = (contract.description().clone(), Arc::clone(version));
-    let served = if let Some(Entity { state, reminders, .. }) = entity {
-        let handler = Arc::new(Handler(version));
-        let server = RawServer::durable(description, &CODECS, state.clone(), reminders, Configured, handler);
-        node.serve(server.map_err(|why| why.to_string())?.schema_digest(*digest)).await
-    } else {
-        let server = RawServer::new(description, &CODECS, move || Handler(Arc::clone(&version)));
-        node.serve(server.map_err(|why| why.to_string())?.schema_digest(*digest)).await
-    };
-    served.map_err(|why| why.to_string())
+async fn until_ready(version: Arc<Version>) -> Result<(), Infallible> {
+    version.pool.choose().await;
+    Ok(())
 }

@@ -168,7 +168,7 @@ impl Session {
         let (operations, worker) = (Arc::clone(&self.operations), &self.operations.worker);
         let (mut responder, mut open) = (Responder::new(worker, id), Open::default());
         let limiter = operations.shared.node.limiter(Limit::WorkerCalls);
-        let options = match options {
+        let mut options = match options {
             Ok(_) if !limiter.admits(worker.open_calls()) => {
                 let why =
                     format!("this process has {} calls in flight; limit their concurrency", limiter.max());
@@ -180,12 +180,15 @@ impl Session {
                     .finish(Err(not_sent(Reason::BadArguments, format!("an option is invalid: {why}"))));
             }
         };
+        if let Some(scope) = parent.and_then(|parent| worker.key_scope(parent)) {
+            options.scope_key(&scope);
+        }
         let upload = (options.upload == Some(true)).then(|| worker.incoming(id, &mut open));
         let work = if service.is_empty() {
             let trace = TraceParent::from(options.traceparent.as_ref()).tracestate(&options.tracestate);
             open.bind(async move {
-                let running = operations.run(&method, &arguments);
-                responder.finish(within(trace, running).await);
+                let running = operations.run(&method, &options, arguments);
+                responder.finish_operation(within(trace, running).await);
             })
         } else {
             let request = Request { service, method, options, arguments, upload };

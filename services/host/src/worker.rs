@@ -40,6 +40,8 @@ type Incoming = Result<Option<Bytes>, Failure>;
 pub(crate) struct Worker {
     pub(crate) node: NodeRef,
     pub(crate) pid: u32,
+    /// Differs between any two workers, even if a pid is reused.
+    pub(crate) id: u64,
     pub(crate) format: Format,
     pub(crate) linger: Duration,
     output: Mutex<Vec<u8>>,
@@ -63,6 +65,8 @@ pub(crate) struct Open {
     /// The credit of the stream that the host sends.
     credit: Option<Arc<Semaphore>>,
     work: Option<AbortHandle>,
+    /// The scope of the idempotency keys of a handler's calls, if that is not the node.
+    key_scope: Option<String>,
 }
 
 /// What the connection passes to the future that awaits a handler.
@@ -98,6 +102,7 @@ struct CancelOnDrop(Arc<Worker>, u64);
 impl Worker {
     pub(crate) fn new(node: NodeRef, hello: &Hello) -> Self {
         Self {
+            id: node.random(),
             node,
             pid: hello.pid,
             format: match hello.language {
@@ -261,6 +266,11 @@ impl Worker {
         handler.waker.wake();
     }
 
+    /// The scope of the idempotency keys of the calls that the handler `parent` makes.
+    pub(crate) fn key_scope(&self, parent: u64) -> Option<String> {
+        self.with_call(parent, |call| call.key_scope.clone())
+    }
+
     /// Emits a log record within the handler `id`, or on its own if that has ended.
     pub(crate) fn log(&self, id: u64, record: Record) {
         let Some(handler) = self.handler(id) else { return record.emit_detached() };
@@ -350,6 +360,12 @@ fn lost() -> Failure {
 // === impl Open, Handler, Running ===
 
 impl Open {
+    pub(crate) fn with_key_scope(scope: String) -> Self {
+        let mut open = Self::default();
+        open.key_scope = Some(scope);
+        open
+    }
+
     /// Makes `work` end with this call.
     pub(crate) fn bind(&mut self, work: impl Future<Output = ()> + Send + 'static) -> Nested {
         let (handle, registration) = AbortHandle::new_pair();
@@ -407,6 +423,11 @@ impl Running {
         if !self.nested.is_empty() {
             self.worker.node.spawn_named("workers/calls", std::mem::take(&mut self.nested).collect::<()>());
         }
+    }
+
+    /// Lets the handler run, without waiting for its answer.
+    pub(crate) fn detach(mut self) {
+        self.is_answered = true;
     }
 
     pub(crate) fn cancel_nested(&mut self) {

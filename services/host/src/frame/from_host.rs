@@ -11,6 +11,8 @@ use crate::pack::{NIL, Writer};
 
 /// The largest duration in a frame, in milliseconds. JavaScript decodes a larger integer as a `bigint`.
 const MILLIS_MAX: u32 = u32::MAX;
+/// What this host has beyond the first one of this version.
+const FEATURES: [&str; 6] = ["workflows", "indexes", "schedules", "warm_up", "error_data", "commit_messages"];
 
 /// Values are already encoded.
 #[derive(Debug)]
@@ -78,6 +80,7 @@ struct Welcome<'a> {
     frame_bytes_max: usize,
     /// Tells the worker that this host reads `LOG`. An older one would close the connection.
     logs: bool,
+    features: &'a [&'a str],
 }
 
 impl HostFrame<'_> {
@@ -92,9 +95,8 @@ impl HostFrame<'_> {
 
     fn write(&self, out: &mut Writer<'_>) {
         match *self {
-            Self::Welcome { node, frame_bytes_max } => {
-                out.value(&(kind::WELCOME, Welcome { node, frame_bytes_max, logs: true }))
-            }
+            Self::Welcome { node, frame_bytes_max } => out
+                .value(&(kind::WELCOME, Welcome { node, frame_bytes_max, logs: true, features: &FEATURES })),
             Self::Invoke { id, offer, invocation: Invocation { target, context, state, arguments } } => {
                 out.array(7).value(&kind::INVOKE).value(&id).value(&offer).value(target);
                 let InvocationContext {
@@ -135,9 +137,8 @@ impl HostFrame<'_> {
                 if is_internal { out.value(&true) } else { out }
             }
             Self::Failure(id, failure) => {
-                let (outcome, reason) = (outcome_name(failure.outcome()), reason_name(failure.reason()));
-                let (number, retry_after) = (code(failure), failure.retry_after().map(millis));
-                let text = message(failure);
+                let (outcome, reason, number, text) = describe(failure);
+                let retry_after = failure.retry_after().map(millis);
                 if is_internal(failure) {
                     out.value(&(kind::FAILURE, id, outcome, reason, number, text, retry_after, true))
                 } else {
@@ -155,6 +156,11 @@ impl HostFrame<'_> {
             Self::Drain(offers) => out.value(&(kind::PING, offers)),
         };
     }
+}
+
+/// The outcome, the reason, the code and the message of a failure.
+pub(crate) fn describe(failure: &Failure) -> (impl Serialize, impl Serialize, u32, String) {
+    (outcome_name(failure.outcome()), reason_name(failure.reason()), code(failure), message(failure))
 }
 
 fn code(failure: &Failure) -> u32 {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use qmesh::{Cause, Code, Failure, Outcome, Reason, Status, trace::TraceParent};
+use qmesh::{Cause, Code, Failure, Metadata, Outcome, Reason, Status, trace::TraceParent};
 use serde::Deserialize;
 use tracing::Level;
 
@@ -90,7 +90,7 @@ pub(crate) enum Any {
 #[derive(Debug)]
 pub(crate) enum Answer {
     Reply { value: Bytes, commit: Option<Bytes> },
-    Error { status: Status, commit: Option<Bytes> },
+    Error { status: Status, data: Option<Bytes>, commit: Option<Bytes> },
     Failed(Failure),
 }
 
@@ -101,10 +101,12 @@ pub(crate) struct Commit {
     /// The delays by name. `None` cancels a reminder.
     pub(crate) reminders: Vec<(String, Option<Number>)>,
     pub(crate) outbox: Vec<OutboxCall>,
+    /// Each has the arguments of the operation `send`.
+    pub(crate) messages: Vec<Bytes>,
     pub(crate) deletes: bool,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct OutboxCall {
     pub(crate) service: String,
     pub(crate) method: String,
@@ -137,9 +139,8 @@ impl WorkerFrame {
                 Self::Answer(id, Answer::Reply { value: frame.value()?, commit: frame.optional()? })
             }
             kind::ERROR => {
-                let (status, _value) =
-                    (Status::new(code(frame.read()?)?, frame.read::<String>()?), frame.value()?);
-                Self::Answer(id, Answer::Error { status, commit: frame.optional()? })
+                let status = Status::new(code(frame.read()?)?, frame.read::<String>()?);
+                Self::Answer(id, Answer::Error { status, data: frame.optional()?, commit: frame.optional()? })
             }
             kind::FAILURE => Self::Answer(id, Answer::Failed(failure(frame)?)),
             kind::CANCEL => Self::Cancel(id),
@@ -205,6 +206,15 @@ impl Options {
         options.map_or_else(|| Ok(Self::default()), |options| decode(&options))
     }
 
+    /// Gives a call with an idempotency key this scope, unless it has its own.
+    pub(crate) fn scope_key(&mut self, scope: &str) {
+        let has_key = |it: &BTreeMap<String, String>| it.contains_key(Metadata::IDEMPOTENCY_KEY);
+        if self.idempotency_key.is_some() || self.metadata.as_ref().is_some_and(has_key) {
+            let metadata = self.metadata.get_or_insert_default();
+            metadata.entry(Metadata::IDEMPOTENCY_SCOPE.to_owned()).or_insert_with(|| scope.to_owned());
+        }
+    }
+
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.timeout_ms.map(|ms| Duration::from_millis(ms.0))
     }
@@ -219,10 +229,15 @@ impl Commit {
                 ("state", state) => commit.state = state,
                 ("reminders", Some(reminders)) => commit.reminders = decode(&reminders)?,
                 ("delete", Some(deletes)) => commit.deletes = decode(&deletes)?,
+                ("messages", Some(messages)) => commit.messages = Elements::of_array(messages)?.rest()?,
                 ("outbox", Some(calls)) => {
-                    let mut calls = Elements::of_array(calls)?;
-                    while !calls.is_empty() {
-                        commit.outbox.push(OutboxCall::parse(calls.value()?)?);
+                    for call in Elements::of_array(calls)?.rest()? {
+                        let mut call = Elements::of_array(call)?;
+                        let parsed = OutboxCall::parse(&mut call)?;
+                        commit.outbox.push(OutboxCall {
+                            until_ok: call.read::<Option<bool>>()? == Some(true),
+                            ..parsed
+                        });
                     }
                 }
                 // Ignoring a part of a commit would lose an effect.
@@ -234,14 +249,14 @@ impl Commit {
 }
 
 impl OutboxCall {
-    fn parse(call: Bytes) -> Parsed<Self> {
-        let mut call = Elements::of_array(call)?;
+    /// Reads the service, the method, the options and the arguments.
+    pub(crate) fn parse(call: &mut Elements) -> Parsed<Self> {
         Ok(Self {
             service: call.read()?,
             method: call.read()?,
             options: Options::parse(call.optional()?)?,
             arguments: call.value()?,
-            until_ok: call.read::<Option<bool>>()? == Some(true),
+            until_ok: false,
         })
     }
 }
