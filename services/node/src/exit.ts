@@ -3,12 +3,17 @@
 import cluster from "node:cluster";
 
 import { process } from "./process.js";
+import { requestsAnswered, unwatchRequests, watchRequests } from "./requests.js";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
 /** A signal repeated within this time counts once: wrappers such as npm forward the one that their group gets. */
 const DUPLICATE_MS = 500;
+/** How long a worker serves on for the HTTP requests of a program that has its own listener. */
+const REQUESTS_TIMEOUT_MS = 10_000;
 
 export interface Attached {
+  /** Whether a signal makes it leave. */
+  readonly signals: boolean;
   isServing(): boolean;
   /** `isFinal` means that the process exits afterwards. */
   leave(isFinal: boolean): Promise<void>;
@@ -22,8 +27,11 @@ export function leaveOnExit(session: Attached): () => void {
   removeListeners();
   process.on("beforeExit", onIdle);
   if (cluster.isWorker) process.on("disconnect", onIdle);
-  // This listener must run first, because one that the program added with `once` is gone afterwards.
-  for (const signal of SIGNALS) process.prependListener(signal, onSignal);
+  if (session.signals) {
+    // This listener must run first, because one that the program added with `once` is gone afterwards.
+    for (const signal of SIGNALS) process.prependListener(signal, onSignal);
+    watchRequests();
+  }
   return () => {
     attached.delete(session);
     if (attached.size === 0) removeListeners();
@@ -33,6 +41,7 @@ export function leaveOnExit(session: Attached): () => void {
 function removeListeners(): void {
   process.off("beforeExit", onIdle).off("disconnect", onIdle);
   for (const signal of SIGNALS) process.off(signal, onSignal);
+  unwatchRequests();
 }
 
 function onIdle(): void {
@@ -40,19 +49,36 @@ function onIdle(): void {
 }
 
 async function onSignal(signal: NodeJS.Signals): Promise<void> {
-  const isFinal = process.listenerCount(signal) === 1;
+  const hooks = exitHookListeners();
+  const isFinal = process.listenerCount(signal) - hooks <= 1;
   const ignore = () => {};
   if (isFinal) {
     process.on(signal, ignore);
     setTimeout(() => process.off(signal, ignore), DUPLICATE_MS).unref();
+  } else if (hooks > 0) {
+    // Listeners that remove themselves must not make signal-exit think that it is alone.
+    process.on(signal, ignore).nextTick(() => process.off(signal, ignore));
   }
   // A later signal has its default effect.
   for (const name of SIGNALS) process.off(name, onSignal);
   const wasServing = [...attached].some((session) => session.isServing());
+  // The program's listener closes its HTTP server, whose last requests may call the program's own services.
+  if (wasServing && !isFinal) await requestsAnswered(REQUESTS_TIMEOUT_MS);
   await Promise.allSettled([...attached].map((session) => session.leave(isFinal)));
   if (!isFinal) return;
   // A signal is how a server ends, but it interrupts a script.
   if (wasServing) process.exit();
   removeListeners();
-  process.off(signal, ignore).kill(process.pid, signal);
+  process.off(signal, ignore);
+  // An idle process would exit before a listener got the signal again.
+  if (!process.emit(signal, signal)) process.kill(process.pid, signal);
+}
+
+/**
+ * Counts the listeners of the package signal-exit, which many libraries load. They are not the program's own: they end
+ * the process only if there is no other listener. Its versions 3 and 4 count each other in these two places.
+ */
+function exitHookListeners(): number {
+  const emitters = [Reflect.get(process, "__signal_exit_emitter__"), Reflect.get(globalThis, Symbol.for("signal-exit emitter"))];
+  return emitters.reduce((sum, emitter) => sum + (emitter?.count ?? 0), 0);
 }

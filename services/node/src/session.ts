@@ -9,12 +9,18 @@ import { Failure, messageOf } from "./errors.js";
 import { Invocation, type Offer } from "./invocation.js";
 import { type Command, launch } from "./launch.js";
 import { FAILURE, type Frame, INVOKE, PING, PONG } from "./protocol.js";
+import type { Settings } from "./settings.js";
 
 /** How often to run the command if its node turns out to be shutting down. */
 const ATTACH_ATTEMPTS = 10;
 
 export interface Attachment extends Command {
   linger: number;
+  signals: boolean;
+  /** The source of `flags`. */
+  settings: Settings;
+  /** The settings of a test node that `configure` cannot change. */
+  pinned?: Settings;
 }
 
 export function backoff(attempt: number): number {

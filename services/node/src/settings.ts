@@ -10,11 +10,17 @@ type Value = string | number;
 /** Settings of the node, by the names of their flags: `{ dataDir: "state", with: ["maps"], workersTcp: true }`. */
 export type Settings = Readonly<Record<string, Value | readonly Value[] | boolean | undefined>>;
 
+/** A later value replaces an earlier one, however its name is spelled. `undefined` replaces nothing. */
+export function merged(...layers: (Settings | undefined)[]): Settings {
+  const entries = layers.flatMap((layer) => Object.entries(layer ?? {})).filter(([, value]) => value !== undefined);
+  return Object.fromEntries(entries.map(([name, value]) => [snakeCase(name).replaceAll("_", "-"), value]));
+}
+
 export function flags(settings: Settings): string[] {
   const defaultName = parse(process.argv[1] ?? "").name || "node";
-  return Object.entries({ defaultName, ...settings } as Settings).flatMap(([name, value]) => {
-    const flag = `--${snakeCase(name).replaceAll("_", "-")}`;
-    if (value === undefined || value === false) return [];
+  return Object.entries(merged({ defaultName }, settings)).flatMap(([name, value]) => {
+    const flag = `--${name}`;
+    if (value === false) return [];
     return value === true ? [flag] : [value].flat().map((item) => `${flag}=${item}`);
   });
 }

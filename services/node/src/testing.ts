@@ -30,7 +30,7 @@ export async function testNode(settings: Settings = {}): Promise<TestNode> {
   const defaults = { defaultName: "test", with: "mailboxes,maps" };
   let previous: ReturnType<typeof attachWith>;
   try {
-    previous = attachWith({ ...attachmentFor({ ...defaults, ...settings, dataDir }, { linger: 0 }), env });
+    previous = attachWith({ ...attachmentFor({ ...defaults, ...settings, dataDir }, { linger: 0 }), env, pinned: { dataDir } });
   } catch (error) {
     await remove();
     throw error;

@@ -11,7 +11,7 @@ import { type CallOptions, milliseconds } from "./options.js";
 import { HOST } from "./protocol.js";
 import { scopes } from "./scope.js";
 import { type Attachment, backoff, Session } from "./session.js";
-import { flags, type Settings } from "./settings.js";
+import { flags, merged, type Settings } from "./settings.js";
 import type { Items } from "./streams.js";
 
 /** The node outlives the gap between a cluster's last old worker and its first new one. */
@@ -24,6 +24,8 @@ const OFFER_ATTEMPTS_MAX = 5;
 export interface WorkerOptions {
   /** Milliseconds for which the node outlives its last worker. The default is 5000 under `cluster`, and otherwise 0. */
   linger?: number;
+  /** Whether the worker leaves at SIGTERM and SIGINT. The default is true. Otherwise the program must call `leave`. */
+  signals?: boolean;
 }
 
 /** A service, consumer or subscriber that the node has accepted. It keeps the process alive. */
@@ -33,6 +35,8 @@ export interface Served {
 }
 
 let attachment: Attachment | undefined;
+/** What the next `configure` adds to. */
+let configured: Attachment | undefined;
 let current: Session | undefined;
 let leaving: Promise<void> | undefined;
 /** The offers that a new node must get again. */
@@ -40,20 +44,25 @@ const offers = new Map<number, Offer>();
 let nextOffer = 1;
 let isRestoring = false;
 
-/** Sets the node's settings. They take effect if this worker starts the node, so call this before anything else. */
-export function configure(settings: Settings, options: WorkerOptions = {}): void {
-  attachWith(attachmentFor(settings, options));
+/**
+ * Sets the node's settings. They take effect if this worker starts the node, so call this before anything else.
+ * Several calls add up. After `leave`, they start from the defaults again.
+ */
+export function configure(settings: Settings, { linger, signals }: WorkerOptions = {}): void {
+  const options = { linger: linger ?? configured?.linger, signals: signals ?? configured?.signals };
+  attachWith({ ...configured, ...attachmentFor(merged(configured?.settings, settings, configured?.pinned), options) });
 }
 
-export function attachmentFor(settings: Settings, { linger }: WorkerOptions): Attachment {
-  return { flags: flags(settings), linger: milliseconds("linger", linger) ?? (cluster.isWorker ? CLUSTER_LINGER : 0) };
+export function attachmentFor(settings: Settings, { linger, signals = true }: WorkerOptions): Attachment {
+  const defaultLinger = cluster.isWorker ? CLUSTER_LINGER : 0;
+  return { settings, flags: flags(settings), linger: milliseconds("linger", linger) ?? defaultLinger, signals };
 }
 
 /** Replaces the configuration, and returns the previous one. */
 export function attachWith(next: Attachment | undefined): Attachment | undefined {
   if (current && !current.hasEnded) throw new Error("this process already has a node: configure it before the first call, or leave() first");
   const previous = attachment;
-  attachment = next;
+  attachment = configured = next;
   return previous;
 }
 
@@ -98,7 +107,9 @@ export function leave(): Promise<void> {
 function attach(): Session {
   if (current && !current.hasEnded) return current;
   const session = (current = new Session(attachment ?? attachmentFor({}, {})));
+  if (!configured?.pinned) configured = undefined;
   const forget = leaveOnExit({
+    signals: attachment?.signals ?? true,
     isServing: () => session.offers.size > 0,
     leave: (isFinal) => {
       const left = current === session ? leave() : session.ended;

@@ -21,6 +21,11 @@ export function path(relative: string): string {
   return fileURLToPath(new URL(relative, import.meta.url));
 }
 
+/** The path of a file among the packages of `tests/tools`. */
+export function tool(file: string): string {
+  return path(`../../../../ecosystem/node_modules/${file}`);
+}
+
 export async function qmesh(dataDir: string, ...args: string[]): Promise<string> {
   const env = { ...process.env, QMESH_DATA_DIR: dataDir };
   return (await run(binary(), args, { cwd: dataDir, env })).stdout.trim();
