@@ -4,6 +4,7 @@ import { existsSync } from "node:fs";
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
 
+import { origin } from "./origin.js";
 import { process } from "./process.js";
 
 /** Returns the path of the `qmesh` command: `QMESH_BINARY`, or else the one in this platform's package. */
@@ -13,8 +14,7 @@ export function binary(): string {
   let cause: unknown;
   for (const name of names) {
     try {
-      const manifest = createRequire(import.meta.url).resolve(`${name}/package.json`);
-      return join(dirname(manifest), "bin", process.platform === "win32" ? "qmesh.exe" : "qmesh");
+      return join(dirname(manifestOf(name)), "bin", process.platform === "win32" ? "qmesh.exe" : "qmesh");
     } catch (error) {
       cause ??= error;
     }
@@ -22,6 +22,16 @@ export function binary(): string {
   throw new Error(`the qmesh command is missing: install ${names[0]}, or set QMESH_BINARY to its path`, {
     cause,
   });
+}
+
+function manifestOf(name: string): string {
+  const here = createRequire(origin);
+  try {
+    return here.resolve(`${name}/package.json`);
+  } catch {
+    // A bundle is outside this package, and pnpm shows a dependency only to the package that names it.
+    return createRequire(here.resolve("@qmesh/node/package.json")).resolve(`${name}/package.json`);
+  }
 }
 
 /** The packages for this platform, the best first. Some package managers install those for both C libraries. */

@@ -4,6 +4,7 @@ import { createRequire } from "node:module";
 
 import type * as Api from "@opentelemetry/api";
 
+import { origin } from "./origin.js";
 import type { Trace } from "./scope.js";
 
 /** Where the API registers the SDK. Reading it costs nothing in a program without one. */
@@ -19,7 +20,7 @@ function api(): typeof Api | null {
   if (!(globalThis as { [REGISTRY]?: { trace?: unknown } })[REGISTRY]?.trace) return null;
   if (loaded !== undefined) return loaded;
   try {
-    return (loaded = createRequire(import.meta.url)("@opentelemetry/api") as typeof Api);
+    return (loaded = createRequire(origin)("@opentelemetry/api") as typeof Api);
   } catch {
     console.error("qmesh: handlers get no spans, because @opentelemetry/api is not installed beside @qmesh/node");
     return (loaded = null);
