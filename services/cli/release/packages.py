@@ -144,6 +144,7 @@ def npm_library(texts: dict[str, str], work: Path) -> Path:
     manifest = json.loads((NODE / "package.json").read_bytes())
     for name in manifest["files"]:
         shutil.copytree(NODE / name, package / name)
+    shutil.copy(NODE / "README.md", package)
     for name, text in texts.items():
         write(package / name, text)
     write(package / "package.json", json.dumps(manifest | {"files": [*manifest["files"], *texts]}, indent=2) + "\n")
