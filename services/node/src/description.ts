@@ -53,7 +53,8 @@ function describeEntity({ schema, version, migrations = {}, reminders = [] }: De
   };
 }
 
-function explained<T>(subject: string, run: () => T): T {
+/** Prefixes the message of an exception with its subject. */
+export function explained<T>(subject: string, run: () => T): T {
   try {
     return run();
   } catch (cause) {

@@ -28,7 +28,7 @@ export function afterCommit<A>(
   }
   const { untilOk = false, ...rest } = options ?? {};
   const { service, method: name } = binding.target;
-  (turn.outbox ??= []).push(encode([service, name, wireOptions(merge(binding.defaults, rest)), args ?? {}, Boolean(untilOk)]));
+  (turn.outbox ??= []).push(encode([service, name, wireOptions(merge(binding.defaults, rest)), encode(args ?? {}), Boolean(untilOk)]));
 }
 
 /** Runs a reminder after `delay` milliseconds, or at a date. This replaces a reminder of the same name. */

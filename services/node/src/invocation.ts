@@ -7,6 +7,7 @@ import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, LOG, REPLY } fro
 import { type Schema, validate } from "./schema.js";
 import { Scope, scopes } from "./scope.js";
 import type { Session } from "./session.js";
+import { validateResult } from "./stability.js";
 import { Inbound, isItems, Outbound } from "./streams.js";
 import { inSpan, isTracing } from "./telemetry.js";
 import type { Turn } from "./turn.js";
@@ -138,7 +139,7 @@ export class Invocation extends Scope implements Context {
       }
       if (handler.download && !declared) return await this.#stream(result, handler.download);
 
-      result = handler.output && !declared ? validate(handler.output, result, badResult) : null;
+      result = handler.output && !declared ? validateResult(handler.output, result, badResult) : null;
       if (result instanceof Promise) result = await result;
       let commit = this.turn?.finish();
       if (commit instanceof Promise) commit = await commit;
@@ -161,7 +162,7 @@ export class Invocation extends Scope implements Context {
     this.session.send([REPLY, this.id, null, null]);
     this.isAnswered = true;
     this.#download = new Outbound(this.session, this.id);
-    await this.#download.pump(items, (item) => validate(schema, item, badResult));
+    await this.#download.pump(items, (item) => validateResult(schema, item, badResult));
   }
 
   #fail(name: string, error: unknown): void {

@@ -2,9 +2,12 @@
 
 import { Buffer } from "node:buffer";
 
+import { Failure, messageOf } from "./errors.js";
 import type { Handler } from "./invocation.js";
+import { toJson } from "./json.js";
 import { type CallOptions, milliseconds } from "./options.js";
 import { HOST } from "./protocol.js";
+import { kindOf } from "./values.js";
 import { call, makeOffer, type Served } from "./worker.js";
 
 const CONCURRENCY = 16;
@@ -68,7 +71,7 @@ export interface PublishOptions {
 /** Resolves once the mailbox has stored the message. */
 export async function send(mailbox: string, payload: Payload, options: SendOptions = {}): Promise<{ id: string; isRepeat: boolean }> {
   const { id, key, delay, ttl, contentType, headers, ...rest } = options;
-  const isJson = typeof payload !== "string" && !(payload instanceof Uint8Array);
+  const isJson = typeof payload !== "string" && !isBytes(payload);
   const args = {
     mailbox,
     payload: toBytes(payload),
@@ -125,6 +128,15 @@ function message({ payload, headers }: { payload: Buffer; headers: Record<string
   return { payload, headers: headers ?? {}, text: () => payload.toString(), json: () => JSON.parse(payload.toString()) };
 }
 
+function isBytes(payload: Payload): payload is Uint8Array {
+  return kindOf(payload) === "Uint8Array";
+}
+
 function toBytes(payload: Payload): Uint8Array {
-  return payload instanceof Uint8Array ? payload : Buffer.from(typeof payload === "string" ? payload : JSON.stringify(payload));
+  if (isBytes(payload)) return payload;
+  try {
+    return Buffer.from(typeof payload === "string" ? payload : toJson(payload));
+  } catch (cause) {
+    throw new Failure("notSent", "badArguments", "INVALID_ARGUMENT", `the payload is invalid: ${messageOf(cause)}`, { cause });
+  }
 }

@@ -1,5 +1,7 @@
 // Validation by any library that implements Standard Schema and Standard JSON Schema: https://standardschema.dev
 
+import { at } from "./paths.js";
+
 interface Issue {
   readonly message: string;
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
@@ -29,19 +31,25 @@ const ISSUES_MAX = 5;
 /** Maximum characters of an issue, which may quote the value. */
 const ISSUE_LENGTH_MAX = 300;
 
+/** Makes the error for a value's issues. */
+export type Reject = (issues: string) => Error;
+
 /** Returns the valid value, in a promise only if the schema is asynchronous. Otherwise throws what `reject` returns. */
-export function validate(schema: Schema, value: unknown, reject: (issues: string) => Error): unknown {
-  const result = schema["~standard"].validate(value);
-  return result instanceof Promise ? result.then((settled) => unwrap(settled, reject)) : unwrap(result, reject);
+export function validate(schema: Schema, value: unknown, reject: Reject): unknown {
+  return andThen(schema["~standard"].validate(value), (result) => unwrap(result, reject));
 }
 
-function unwrap(result: Result<unknown>, reject: (issues: string) => Error): unknown {
+/** Continues at once unless the value is a promise, because promises are expensive with AsyncLocalStorage. */
+export function andThen<T, U>(value: T | Promise<T>, next: (value: T) => U | Promise<U>): U | Promise<U> {
+  return value instanceof Promise ? value.then(next) : next(value);
+}
+
+function unwrap(result: Result<unknown>, reject: Reject): unknown {
   if (!result.issues) return result.value;
   throw reject(result.issues.slice(0, ISSUES_MAX).map(explain).join("; "));
 }
 
 function explain({ message, path = [] }: Issue): string {
   const keys = path.map((part) => (typeof part === "object" ? part.key : part));
-  const place = keys.map((key) => (typeof key === "number" ? `[${key}]` : `.${String(key)}`)).join("").replace(/^\./, "");
-  return (place ? `${place}: ${message}` : message).slice(0, ISSUE_LENGTH_MAX);
+  return at(keys, message).slice(0, ISSUE_LENGTH_MAX);
 }

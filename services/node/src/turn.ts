@@ -2,10 +2,14 @@
 
 import { Buffer } from "node:buffer";
 
+import { explained } from "./description.js";
 import type { Definition } from "./entity.js";
 import { Fault } from "./invocation.js";
-import { validate } from "./schema.js";
-import { encode, type Encoded } from "./writer.js";
+import { Layout } from "./layout.js";
+import { migrate } from "./migration.js";
+import { andThen, validate } from "./schema.js";
+import { checkReload } from "./stability.js";
+import { encode, type Encoded, EncodeError } from "./writer.js";
 
 type Class = new (state: any) => { state: unknown };
 
@@ -20,6 +24,7 @@ export class Turn {
   /** `stored` is the state that needs no write. */
   constructor(
     readonly definition: Definition,
+    private readonly layout: Layout,
     readonly entity: { state: unknown },
     public writes: boolean,
     private readonly stored: Encoded | undefined,
@@ -30,14 +35,17 @@ export class Turn {
     if (!this.writes) return undefined;
     this.writes = false;
     if (this.isDeleted) return this.#commit(undefined);
-    const state = validate(this.definition.schema, this.entity.state, unwritable);
-    return state instanceof Promise ? state.then((valid) => this.#commit(encode(valid))) : this.#commit(encode(state));
+    const { schema } = this.definition;
+    return andThen(validate(schema, this.entity.state, unwritable), (state) => {
+      const encoded = encodeState(state);
+      const isUnchanged = this.stored && Buffer.compare(encoded.bytes, this.stored.bytes) === 0;
+      return andThen(checkReload(schema, this.layout, state, unwritable), () => this.#commit(isUnchanged ? undefined : encoded));
+    });
   }
 
   #commit(state: Encoded | undefined): object {
-    const isUnchanged = state && this.stored && Buffer.compare(state.bytes, this.stored.bytes) === 0;
     return {
-      state: isUnchanged ? undefined : state,
+      state,
       reminders: this.reminders && [...this.reminders],
       outbox: this.outbox,
       delete: this.isDeleted || undefined,
@@ -50,26 +58,24 @@ export async function turnsOf(name: string, Class: Class, definition: Definition
   const { schema, version, initial = () => ({}) } = definition;
   const noInitial = (issues: string) => new TypeError(`${name} has no initial state; add defaults, or the option initial: ${issues}`);
   const empty = encode(await validate(schema, initial(), noInitial));
+  const layout = explained(`the state of ${name}`, () => new Layout(schema));
 
   return (stored: [number, unknown] | null, writes: boolean): Turn | Promise<Turn> => {
     const begin = (state: unknown) => {
       // Defaults may share objects between entities.
       if (!stored || stored[0] !== version) state = structuredClone(state);
       const unchanged = !stored ? empty : writes && stored[0] === version ? encode(state) : undefined;
-      return new Turn(definition, new Class(state), writes, unchanged);
+      return new Turn(definition, layout, new Class(state), writes, unchanged);
     };
-    const state = validate(schema, stored ? migrate(definition, stored[0], stored[1]) : initial(), unreadable);
-    return state instanceof Promise ? state.then(begin) : begin(state);
+    if (stored && stored[0] !== version) return andThen(migrate(definition, layout, ...stored), begin);
+    return andThen(validate(schema, stored ? stored[1] : initial(), unreadable), begin);
   };
 }
 
-function migrate({ version, migrations }: Definition, from: number, state: unknown): unknown {
-  if (from === version) return state;
-  const migration = migrations?.[from];
-  if (!migration) throw unreadable(`it has version ${from}, and this worker has no migration to version ${version}`);
+function encodeState(state: unknown): Encoded {
   try {
-    return migration(state as never);
-  } catch (cause) {
-    throw new Fault("not_executed", "incompatible", `the migration from version ${from} failed`, { cause });
+    return encode(state);
+  } catch (error) {
+    throw error instanceof EncodeError ? unwritable(error.message) : error;
   }
 }

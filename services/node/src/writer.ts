@@ -5,6 +5,9 @@
 
 import { Buffer } from "node:buffer";
 
+import { at } from "./paths.js";
+import { kindOf, lossOf } from "./values.js";
+
 const BUFFER_BYTES = 64 * 1024;
 /** Maximum nesting of a value. This also stops a cycle. */
 const DEPTH_MAX = 120;
@@ -17,7 +20,17 @@ export class Encoded {
 }
 
 /** A value that has no form in the protocol. */
-export class EncodeError extends TypeError {}
+export class EncodeError extends TypeError {
+  readonly #path: PropertyKey[] = [];
+  readonly #problem = this.message;
+
+  /** Adds the key of the enclosing array or object to the path in the message. */
+  within(key: PropertyKey): this {
+    this.#path.unshift(key);
+    this.message = at(this.#path, this.#problem);
+    return this;
+  }
+}
 
 /** A frame that the host would reject. */
 export class TooLargeError extends EncodeError {}
@@ -34,7 +47,9 @@ export class Writer {
     try {
       this.#reserve(4);
       this.#end += 4;
-      this.#value(elements, 0);
+      this.#reserve(9);
+      this.#count(elements.length, 0x90, 0xdc);
+      for (const element of elements) this.#value(element, 1);
       const length = this.#end - this.#start - before - 4;
       if (length > bytesMax) throw new TooLargeError(`the message has ${length} bytes; the limit is ${bytesMax}`);
       this.#buffer.writeUInt32BE(length, this.#start + before);
@@ -66,25 +81,35 @@ export class Writer {
     else if (value === null || value === undefined) this.#buffer[this.#end++] = 0xc0;
     else if (typeof value === "boolean") this.#buffer[this.#end++] = value ? 0xc3 : 0xc2;
     else if (typeof value === "bigint") this.#bigint(value);
-    else if (typeof value !== "object") throw new EncodeError(`a ${typeof value} cannot be sent`);
+    else if (typeof value !== "object") throw new EncodeError(`a ${typeof value} cannot be sent: leave it out`);
     else if (depth > DEPTH_MAX) throw new EncodeError(`the value has a cycle, or more than ${DEPTH_MAX} levels`);
     else if (Array.isArray(value)) {
       const { length } = value;
       this.#count(length, 0x90, 0xdc);
-      for (let index = 0; index < length; index++) this.#value(value[index], depth + 1);
+      for (let index = 0; index < length; index++) this.#part(index, value[index], depth);
     } else if (value instanceof Encoded) this.#bytes(value.bytes);
     else if (Object.getPrototypeOf(value) === Object.prototype) this.#object(value, depth);
     else this.#instance(value, depth);
   }
 
-  /** Uses tags and not `instanceof`, because some test runners create values in another realm. */
+  #part(key: PropertyKey, value: unknown, depth: number): void {
+    try {
+      this.#value(value, depth + 1);
+    } catch (error) {
+      throw error instanceof EncodeError ? error.within(key) : error;
+    }
+  }
+
   #instance(value: object, depth: number): void {
-    const kind = Object.prototype.toString.call(value).slice(8, -1);
-    if (kind === "Object") return this.#object(value, depth);
+    const kind = kindOf(value);
     if (kind === "Date") return this.#string((value as Date).toISOString());
-    if (kind !== "Uint8Array") throw new EncodeError(`a ${kind} cannot be sent: use an object, an array or a Uint8Array`);
-    this.#length((value as Uint8Array).length, 0xc4);
-    this.#bytes(value as Uint8Array);
+    if (kind === "Uint8Array") {
+      this.#length((value as Uint8Array).length, 0xc4);
+      return this.#bytes(value as Uint8Array);
+    }
+    const loss = lossOf(value);
+    if (loss) throw new EncodeError(loss);
+    this.#object(value, depth);
   }
 
   #object(object: object, depth: number): void {
@@ -96,7 +121,7 @@ export class Writer {
     for (let index = 0; index < keys.length; index++) {
       if (values[index] === undefined) continue;
       this.#string(keys[index]);
-      this.#value(values[index], depth + 1);
+      this.#part(keys[index], values[index], depth);
     }
   }
 
