@@ -53,8 +53,7 @@ function describeEntity({ schema, version, migrations = {}, reminders = [] }: De
   };
 }
 
-/** Prefixes the message of an exception with its subject. */
-export function explained<T>(subject: string, run: () => T): T {
+function explained<T>(subject: string, run: () => T): T {
   try {
     return run();
   } catch (cause) {

@@ -4,10 +4,10 @@ import type { Context } from "./context.js";
 import { CallError, codeName, codeNumber, Failure, isInternal, marked, StatusError, StreamError } from "./errors.js";
 import { describeException } from "./exceptions.js";
 import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, LOG, REPLY } from "./protocol.js";
-import { type Schema, validate } from "./schema.js";
+import type { Schema } from "./schema.js";
 import { Scope, scopes } from "./scope.js";
 import type { Session } from "./session.js";
-import { validateResult } from "./stability.js";
+import { validateReceived, validateResult } from "./stability.js";
 import { Inbound, isItems, Outbound } from "./streams.js";
 import { inSpan, isTracing } from "./telemetry.js";
 import type { Turn } from "./turn.js";
@@ -98,7 +98,7 @@ export class Invocation extends Scope implements Context {
     const { upload } = handler;
     if (upload) {
       const grant = (count: number) => this.session.send([CREDIT, this.id, count]);
-      this.#upload = new Inbound(grant, (item) => validate(upload, item, badItem));
+      this.#upload = new Inbound(grant, (item) => validateReceived(upload, item, badItem));
     }
     const run = () => this.#run(offer, handler, state, args);
     scopes.run(this, isTracing() ? () => inSpan(offer.name, handler.name, this, run) : run);
@@ -123,7 +123,7 @@ export class Invocation extends Scope implements Context {
   async #run(offer: Offer, handler: Handler, state: [number, unknown] | null, args: unknown): Promise<unknown> {
     // With AsyncLocalStorage every promise is expensive, so this awaits only what is asynchronous.
     try {
-      if (handler.input) args = validate(handler.input, args ?? {}, badArguments);
+      if (handler.input) args = validateReceived(handler.input, args ?? {}, badArguments);
       if (args instanceof Promise) args = await args;
       const turn = offer.begin?.(state, !handler.reads);
       this.turn = turn instanceof Promise ? await turn : turn;

@@ -1,16 +1,34 @@
-// Checks that a value stays the same when its reader validates it again.
+// Checks that validation loses no part of a value, and that its reader sees the same value.
 
-import type { Layout } from "./layout.js";
+import { layoutOf, type Side } from "./layout.js";
 import { at } from "./paths.js";
 import { andThen, type Reject, type Schema, validate } from "./schema.js";
-import { difference, kindOf, mapLeaves, typeName } from "./values.js";
+import { difference, droppedFields, kindOf, mapLeaves, partOf, typeName } from "./values.js";
 
 const NO_TRANSFORM = "remove the transform from the schema, and convert the value in the method";
 const PLAIN_DATA = "store plain data, such as a string, or declare the type in the schema";
+const DISTINCT_VARIANTS = "use z.discriminatedUnion(), or put the variant with more fields first";
+
+/** Validates a value, and refuses it if a union drops a field because an earlier variant fits too. */
+export function validateWhole(schema: Schema, value: unknown, reject: Reject, side: Side = "input"): unknown {
+  return andThen(validate(schema, value, reject), (valid) => {
+    for (const path of droppedFields(value, valid)) {
+      const variants = layoutOf(schema, side).typesAt(value, path.slice(0, -1)).filter(({ properties }) => properties);
+      const isShadowed = variants.findIndex(({ properties }) => partOf(properties, path.at(-1)!)) > 0;
+      if (isShadowed) throw reject(at(path, `an earlier variant of the union fits too, and would drop this field: ${DISTINCT_VARIANTS}`));
+    }
+    return valid;
+  });
+}
+
+/** Validates what the host has passed to a service: arguments, an item or a state. */
+export function validateReceived(schema: Schema, value: unknown, reject: Reject): unknown {
+  return validateWhole(schema, layoutOf(schema).restore(value), reject);
+}
 
 /** Validates a result, which a client with the same contract validates again. */
 export function validateResult(schema: Schema, result: unknown, reject: Reject): unknown {
-  return andThen(validate(schema, result, reject), (valid) => {
+  return andThen(validateWhole(schema, result, reject, "output"), (valid) => {
     if (!difference(result, valid)) return valid;
     return andThen(schema["~standard"].validate(valid), (again) => {
       // Such a client reports issues itself, and other callers get the result as it is.
@@ -22,9 +40,9 @@ export function validateResult(schema: Schema, result: unknown, reject: Reject):
 }
 
 /** Throws unless the next turn would see this state, which must be valid and encodable. */
-export function checkReload(schema: Schema, layout: Layout, state: unknown, reject: Reject): void | Promise<void> {
-  const unreadable = (issues: string) => reject(`the next turn could not read it (${issues}): ${NO_TRANSFORM}`);
-  return andThen(validate(schema, asLoaded(layout, state), unreadable), (reloaded) => {
+export function checkReload(schema: Schema, state: unknown, reject: Reject): void | Promise<void> {
+  const unreadable = (issues: string) => reject(`the next turn could not read it (${issues}): use a schema that accepts its own output, with null for undefined in an array`);
+  return andThen(validate(schema, asLoaded(schema, state), unreadable), (reloaded) => {
     const change = difference(state, reloaded);
     if (!change) return;
     const [before, after] = [typeName(change.before), typeName(change.after)];
@@ -36,10 +54,10 @@ export function checkReload(schema: Schema, layout: Layout, state: unknown, reje
 }
 
 /** Returns a state as the host passes it to the next turn. */
-function asLoaded(layout: Layout, state: unknown): unknown {
+function asLoaded(schema: Schema, state: unknown): unknown {
   return mapLeaves(state, (leaf, path) => {
     if (leaf === undefined) return typeof path.at(-1) === "string" ? undefined : null;
-    if (typeof leaf === "bigint") return layout.integerFormsAt(state, path).has("bigint") ? leaf : untypedInteger(leaf);
+    if (typeof leaf === "bigint") return layoutOf(schema).integerFormsAt(state, path).has("bigint") ? leaf : untypedInteger(leaf);
     return typeof leaf === "object" && kindOf(leaf) === "Date" ? (leaf as Date).toISOString() : leaf;
   });
 }

@@ -2,13 +2,11 @@
 
 import { Buffer } from "node:buffer";
 
-import { explained } from "./description.js";
 import type { Definition } from "./entity.js";
 import { Fault } from "./invocation.js";
-import { Layout } from "./layout.js";
 import { migrate } from "./migration.js";
 import { andThen, validate } from "./schema.js";
-import { checkReload } from "./stability.js";
+import { checkReload, validateReceived, validateWhole } from "./stability.js";
 import { encode, type Encoded, EncodeError } from "./writer.js";
 
 type Class = new (state: any) => { state: unknown };
@@ -24,7 +22,6 @@ export class Turn {
   /** `stored` is the state that needs no write. */
   constructor(
     readonly definition: Definition,
-    private readonly layout: Layout,
     readonly entity: { state: unknown },
     public writes: boolean,
     private readonly stored: Encoded | undefined,
@@ -36,10 +33,10 @@ export class Turn {
     this.writes = false;
     if (this.isDeleted) return this.#commit(undefined);
     const { schema } = this.definition;
-    return andThen(validate(schema, this.entity.state, unwritable), (state) => {
+    return andThen(validateWhole(schema, this.entity.state, unwritable), (state) => {
       const encoded = encodeState(state);
-      const isUnchanged = this.stored && Buffer.compare(encoded.bytes, this.stored.bytes) === 0;
-      return andThen(checkReload(schema, this.layout, state, unwritable), () => this.#commit(isUnchanged ? undefined : encoded));
+      if (this.stored && Buffer.compare(encoded.bytes, this.stored.bytes) === 0) return this.#commit(undefined);
+      return andThen(checkReload(schema, state, unwritable), () => this.#commit(encoded));
     });
   }
 
@@ -58,17 +55,16 @@ export async function turnsOf(name: string, Class: Class, definition: Definition
   const { schema, version, initial = () => ({}) } = definition;
   const noInitial = (issues: string) => new TypeError(`${name} has no initial state; add defaults, or the option initial: ${issues}`);
   const empty = encode(await validate(schema, initial(), noInitial));
-  const layout = explained(`the state of ${name}`, () => new Layout(schema));
 
   return (stored: [number, unknown] | null, writes: boolean): Turn | Promise<Turn> => {
     const begin = (state: unknown) => {
       // Defaults may share objects between entities.
       if (!stored || stored[0] !== version) state = structuredClone(state);
       const unchanged = !stored ? empty : writes && stored[0] === version ? encode(state) : undefined;
-      return new Turn(definition, layout, new Class(state), writes, unchanged);
+      return new Turn(definition, new Class(state), writes, unchanged);
     };
-    if (stored && stored[0] !== version) return andThen(migrate(definition, layout, ...stored), begin);
-    return andThen(validate(schema, stored ? stored[1] : initial(), unreadable), begin);
+    if (stored && stored[0] !== version) return andThen(migrate(definition, ...stored), begin);
+    return andThen(stored ? validateReceived(schema, stored[1], unreadable) : validate(schema, initial(), unreadable), begin);
   };
 }
 

@@ -76,6 +76,20 @@ export function difference(before: unknown, after: unknown): Difference | undefi
   return undefined;
 }
 
+/** Lists the paths of the fields with a value that `after` lacks. */
+export function droppedFields(before: unknown, after: unknown): Path[] {
+  const isObject = hasFields(before) && hasFields(after);
+  if (!isObject && !(Array.isArray(before) && Array.isArray(after))) return [];
+  const dropped: Path[] = [];
+  for (const key of Array.isArray(before) ? before.keys() : Object.keys(before)) {
+    const [given, kept] = [partOf(before, key), partOf(after, key)];
+    if (given === kept || given == null) continue;
+    if (kept !== undefined) for (const path of droppedFields(given, kept)) dropped.push([key, ...path]);
+    else if (isObject) dropped.push([key]);
+  }
+  return dropped;
+}
+
 /** Returns an own field or an item. */
 export function partOf(value: unknown, key: PropertyKey): unknown {
   return typeof value === "object" && value !== null && Object.hasOwn(value, key) ? Reflect.get(value, key) : undefined;
@@ -96,7 +110,7 @@ function isSameLeaf(before: unknown, after: unknown): boolean {
   return kind === "Uint8Array" && Buffer.compare(before as Uint8Array, after as Uint8Array) === 0;
 }
 
-/** Copies the arrays and objects of a value as plain ones, and replaces every other part. `path` is valid only during `replace`. */
+/** Copies a value into plain arrays and objects, and replaces its empty arrays and other parts. `path` is valid only during `replace`. */
 export function mapLeaves(value: unknown, replace: (leaf: unknown, path: Path) => unknown, path: PropertyKey[] = []): unknown {
   const visit = (part: unknown, key: PropertyKey) => {
     path.push(key);
@@ -104,7 +118,7 @@ export function mapLeaves(value: unknown, replace: (leaf: unknown, path: Path) =
     path.pop();
     return copy;
   };
-  if (Array.isArray(value)) return Array.from(value, visit);
+  if (Array.isArray(value) && value.length > 0) return Array.from(value, visit);
   if (hasFields(value)) return Object.fromEntries(Object.entries(value).map(([key, part]) => [key, visit(part, key)]));
   return replace(value, path);
 }

@@ -97,6 +97,42 @@ test("untyped state keeps its value, or is refused", async () => {
   }
 });
 
+test("a union does not drop the field of a later variant", async () => {
+  const [Pending, Paid] = [z.object({ id: z.string() }), z.object({ id: z.string(), cents: z.int32() })];
+  const order = { id: "a", cents: 5 };
+  const Shadowed = z.object({ order: z.union([Pending, Paid]).optional() });
+  const message = /order.cents: .*z.discriminatedUnion/;
+  await assert.rejects((await cell(Shadowed)).turn({ order }), message);
+
+  const Orders = contract("test.Orders", { put: { input: Shadowed }, get: { output: Shadowed } });
+  await serve(Orders, { put() {}, get: () => ({ order }) });
+  await assert.rejects(client(Orders).put({ order }), { outcome: "notExecuted", message });
+  await assert.rejects(client(Orders).get(), message);
+
+  const { turn } = await cell(z.object({ order: z.union([Paid, Pending]).optional() }));
+  await turn({ order: { ...order, extra: true } });
+  assert.deepEqual(await turn(), { order });
+
+  const variants = [Pending.extend({ kind: z.literal("pending") }), Paid.extend({ kind: z.literal("paid").default("paid") })] as const;
+  const tagged = await cell(z.object({ order: z.discriminatedUnion("kind", variants).optional() }));
+  await tagged.turn({ order: { ...order, kind: "pending" } });
+  assert.deepEqual(await tagged.turn(), { order: { id: "a", kind: "pending" } });
+});
+
+test("a bigint reloads where the host knows no type", async () => {
+  const cases: [z.ZodType, unknown][] = [
+    [z.union([z.string(), z.int64()]), 5n],
+    [z.looseObject({ a: z.int64() }), { a: 1n, b: 2 }],
+    [z.tuple([z.string(), z.int64().optional()]), ["a", 1n]],
+    [z.looseRecord(z.string().regex(/^a/), z.int64()), { a: 1n }],
+  ];
+  for (const [schema, value] of cases) {
+    const { turn } = await cell(z.object({ value: schema.optional() }));
+    await turn({ value });
+    assert.deepEqual(await turn(), { value });
+  }
+});
+
 test("a result is never transformed twice", async () => {
   for (const price of GROWING) {
     const Quote = contract(`test.Quote${++names}`, { one: { output: z.object({ price }) }, all: { download: price }, name: { output: z.string().trim() } });
@@ -141,6 +177,12 @@ test("a migration keeps bigints", async () => {
   assert.deepEqual([await turn(), await turn()], [{ ...state, note: "new" }, { ...state, note: "new" }]);
 });
 
+test("a migration keeps empty bytes", async () => {
+  const State = z.object({ data: bytes().optional(), list: z.array(z.int()).default([]) });
+  const state = { data: new Uint8Array(), list: [] };
+  assert.deepEqual(await (await migrated(State, state, State, (old) => old)).turn(), state);
+});
+
 test("a migration that returns a renamed field under its old name is refused", async () => {
   const Before = z.object({ rows: z.array(z.object({ taken: z.int32() })).default([]) });
   const Now = z.object({ rows: z.array(z.object({ reserved: z.int32().default(0), note: z.string().optional() })).default([]) });
@@ -151,7 +193,7 @@ test("a migration that returns a renamed field under its old name is refused", a
   assert.deepEqual(await spreading.turn(), { rows: [{ reserved: 3 }] });
 });
 
-/** A schema with its values. A plain one has no transforms and no untyped parts, so it must refuse nothing. */
+/** A schema with its values. A plain one has no transforms, untyped parts or overlapping variants, so it must refuse nothing. */
 interface Type {
   schema: z.ZodType;
   values: fc.Arbitrary<unknown>;
@@ -180,6 +222,8 @@ function combinations(a: Type, b: Type): Type[] {
     { isPlain, schema: z.tuple([a.schema, b.schema]), values: fc.tuple(a.values, b.values) },
     { isPlain, schema: z.object({ a: a.schema, b: b.schema.optional() }), values: fc.record({ a: a.values, b: b.values }, { requiredKeys: ["a"], noNullPrototype: true }) },
     { isPlain, schema: z.object({ a: a.schema }).extend({ b: z.int().default(7) }), values: a.values.map((part) => ({ a: part, b: 1 })) },
+    { ...a, schema: z.looseObject({ a: a.schema }), values: a.values.map((part) => ({ a: part, b: 1 })) },
+    { isPlain: false, schema: z.union([z.object({ a: a.schema }), z.object({ a: a.schema, b: b.schema })]), values: fc.record({ a: a.values, b: b.values }, { noNullPrototype: true }) },
     { isPlain, schema: z.discriminatedUnion("kind", [tagged("a", a), tagged("b", b)]), values: fc.oneof(taggedValues("a", a), taggedValues("b", b)) },
   ];
 }
@@ -189,22 +233,26 @@ function types(depth: number): fc.Arbitrary<Type> {
   return depth === 0 ? leaf : fc.tuple(types(depth - 1), types(depth - 1)).chain((parts) => fc.constantFrom(...parts, ...combinations(...parts)));
 }
 
+async function survivesOrIsRefused({ type, value }: { type: Type; value: unknown }): Promise<void> {
+  const State = z.object({ value: type.schema.optional() });
+  const first = await cell(State);
+  const refusal = await first.turn({ value }).then(() => undefined, (error: Error) => error);
+  if (refusal) {
+    assert.ok(!type.isPlain, refusal);
+    assert.match(refusal.message, /new state is invalid: value/);
+  }
+  const expected = refusal ? {} : { value };
+  for (let turns = 0; turns < 3; turns++) assert.deepEqual(await first.turn(), expected);
+  await first.close();
+  const second = await cell(State, { version: 2, migrations: { 1: (old) => old } }, first.name);
+  assert.deepEqual(await second.turn(), expected);
+  await second.close();
+}
+
 test("generated states are equal after three turns and a migration, or were refused", async () => {
-  const cases = types(2).chain((type) => fc.record({ type: fc.constant(type), value: type.values }));
-  const property = fc.asyncProperty(cases, async ({ type, value }) => {
-    const State = z.object({ value: type.schema.optional() });
-    const first = await cell(State);
-    const refusal = await first.turn({ value }).then(() => undefined, (error: Error) => error);
-    if (refusal) {
-      assert.ok(!type.isPlain, refusal);
-      assert.match(refusal.message, /new state is invalid: value/);
-    }
-    const expected = refusal ? {} : { value };
-    for (let turns = 0; turns < 3; turns++) assert.deepEqual(await first.turn(), expected);
-    await first.close();
-    const second = await cell(State, { version: 2, migrations: { 1: (old) => old } }, first.name);
-    assert.deepEqual(await second.turn(), expected);
-    await second.close();
-  });
-  await fc.assert(property, { seed: 75, numRuns: 60, endOnFailure: true });
+  const cases = types(2).chain((type) => type.values.map((value) => ({ type, value, [fc.toStringMethod]: () => fc.stringify(value) })));
+  // Most of a case's time is spent waiting for the node, so several run at once.
+  const batches = fc.array(cases, { minLength: 10, maxLength: 10 });
+  const property = fc.asyncProperty(batches, async (batch) => void (await Promise.all(batch.map(survivesOrIsRefused))));
+  await fc.assert(property, { seed: 75, numRuns: 6, endOnFailure: true });
 });
