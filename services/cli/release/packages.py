@@ -94,6 +94,7 @@ def wheel(contents: Contents, work: Path) -> Path:
     source = work / "python"
     shutil.copytree(PYTHON / "src", source / "src", ignore=shutil.ignore_patterns("__pycache__", "bin"))
     shutil.copy(PYTHON / "pyproject.toml", source)
+    shutil.copy(PYTHON / "README.md", source)
     # The backend finds licence files by their names.
     for name, text in contents.licences.items():
         write(source / name, text)
