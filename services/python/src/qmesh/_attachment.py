@@ -9,10 +9,11 @@ import threading
 import time
 import weakref
 from dataclasses import dataclass
+from typing import IO
 
 import msgspec
 
-from . import _binary, _frames
+from . import _binary, _frames, _node_log
 from ._errors import StartError
 from ._settings import Settings
 
@@ -29,6 +30,8 @@ LEAVE_ID = 2**53 - 1
 LEAVE: tuple[object, ...] = (_frames.CALL, LEAVE_ID, "", "leave", None, None, {})
 
 _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+#: The pipes of the logs that this process relays.
+_logs: weakref.WeakSet[IO[bytes]] = weakref.WeakSet()
 #: The threads that wait for the nodes that this process has started, by process id.
 _reapers: dict[int, threading.Thread] = {}
 
@@ -83,10 +86,11 @@ class Attachment:
                 reaper.join(EXIT_SECONDS)
 
 
-def attach(settings: Settings) -> Attachment:
+def attach(settings: Settings, known: Address | None = None) -> Attachment:
+    """Tries a `known` address first, which saves running `qmesh host`."""
     problem = ""
     for attempt in range(ATTEMPTS_MAX):
-        address = _run_host(settings)
+        address = known if known and attempt == 0 else _run_host(settings)
         try:
             return _greet(address, settings)
         except ConnectionError as error:
@@ -101,32 +105,50 @@ def attach(settings: Settings) -> Attachment:
 
 def _run_host(settings: Settings) -> Address:
     command = [str(_binary.path()), *settings.command()]
-    try:
-        # The node has its own process group, so that Ctrl-C reaches only the workers, which then leave.
-        if sys.platform == "win32":
-            flags = subprocess.CREATE_NEW_PROCESS_GROUP
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=settings.environment(), creationflags=flags)
-        else:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, env=settings.environment(), process_group=0)
-    except OSError as error:
-        raise StartError(f"cannot run {command[0]}: {error}") from None
+    process = _spawn(command, settings)
+    if process.stderr is not None:
+        _logs.add(process.stderr)
+    reaper = _reapers[process.pid] = threading.Thread(target=_wait_for, args=[process], name="qmesh-node", daemon=True)
+    reaper.start()
     assert process.stdout is not None
     with process.stdout:
         line = process.stdout.readline()
     if not line:
+        reaper.join(EXIT_SECONDS)
         raise StartError(f"`qmesh host` exited with status {process.wait()}; it has written the reason to standard error")
     try:
-        address = msgspec.json.decode(line, type=Address)
+        return msgspec.json.decode(line, type=Address)
     except msgspec.MsgspecError:
         process.kill()
         process.wait()
         raise StartError(f"{command[0]} did not print the address of a node; is it a qmesh binary of this package's version?") from None
-    reaper = _reapers[process.pid] = threading.Thread(target=_wait_for, args=[process], name="qmesh-node", daemon=True)
-    reaper.start()
-    return address
+
+
+def _spawn(command: list[str], settings: Settings) -> "subprocess.Popen[bytes]":
+    # The node has its own process group, so that Ctrl-C reaches only the workers, which then leave.
+    if sys.platform == "win32":
+        creationflags, process_group = subprocess.CREATE_NEW_PROCESS_GROUP, None
+    else:
+        creationflags, process_group = 0, 0
+    try:
+        return subprocess.Popen(
+            command,
+            # A buffer has a lock, which the relay would hold during a fork.
+            bufsize=0,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE if _node_log.needs_relay(settings) else None,
+            env=_node_log.quieted(settings, settings.environment()),
+            creationflags=creationflags,
+            process_group=process_group,
+        )
+    except OSError as error:
+        raise StartError(f"cannot run {command[0]}: {error}") from None
 
 
 def _wait_for(process: "subprocess.Popen[bytes]") -> None:
+    if process.stderr is not None:
+        _node_log.relay(process.stderr)
     process.wait()
     _reapers.pop(process.pid, None)
 
@@ -153,10 +175,12 @@ def _receive(connected: socket.socket, length: int) -> bytes:
 
 
 def _after_fork() -> None:
-    """Closes the child's copies of the connections. Their descriptors stay taken, because inherited objects still own them."""
+    """Closes the child's copies of the connections and logs. Their descriptors stay taken, because inherited objects still own them."""
     _reapers.clear()
     descriptors = [each.fileno() for each in _sockets if each.fileno() >= 0]
+    descriptors += [each.fileno() for each in _logs if not each.closed]
     _sockets.clear()
+    _logs.clear()
     if descriptors:
         with open(os.devnull, "rb") as nothing:
             for descriptor in descriptors:

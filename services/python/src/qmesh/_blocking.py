@@ -3,22 +3,15 @@
 import asyncio
 import atexit
 import concurrent.futures
-import os
 import sys
-import threading
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
 from typing import Any, TypeVar, Unpack
 
-from . import _worker
+from . import _background, _worker
 from ._client import CallOptions, client
 from ._context import current
 
 T = TypeVar("T")
-
-_lock = threading.Lock()
-_loop: asyncio.AbstractEventLoop | None = None
-#: The loops of ancestors, whose finalizers must not run in a forked child.
-_inherited: list[object] = []
 
 
 def wait(call: Awaitable[T]) -> T:
@@ -78,26 +71,18 @@ def blocking_client(service: str | Callable[..., object], /, **options: Unpack[C
 
 
 def submit(call: Awaitable[T]) -> "concurrent.futures.Future[T]":
-    return asyncio.run_coroutine_threadsafe(_awaited(call), _background_loop())
-
-
-def _background_loop() -> asyncio.AbstractEventLoop:
-    global _loop
-    with _lock:
-        if _loop is None:
-            _loop = asyncio.new_event_loop()
-            threading.Thread(target=_loop.run_forever, name="qmesh-blocking", daemon=True).start()
-        return _loop
+    return _background.submit(_awaited(call))
 
 
 def leave() -> None:
     """Disconnects all workers of this process. That of the blocking calls is the last, and waits for the node."""
 
     async def leave_in_loop() -> None:
+        await _worker.anchor.release()
         await _worker.current().leave()
 
-    _worker.abandon_all(keep=_loop)
-    if _loop is not None:
+    _worker.abandon_all(keep=_background.loop)
+    if _background.loop is not None:
         submit(leave_in_loop()).result()
 
 
@@ -105,12 +90,4 @@ async def _awaited(call: Awaitable[T]) -> T:
     return await call
 
 
-def _after_fork() -> None:
-    global _lock, _loop
-    _inherited.append(_loop)
-    _lock, _loop = threading.Lock(), None
-
-
 atexit.register(leave)
-if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_after_fork)

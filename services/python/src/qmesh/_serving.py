@@ -38,16 +38,22 @@ async def serve(*served: object, flags: Sequence[str] = (), linger_ms: int | Non
     """
     offers = [offer for each in served for offer in _offers(each)]
     worker = _worker.current()
+    before = _settings.current
     _settings.configure(flags=flags, linger_ms=linger_ms, **settings)
+    _settings.take_role("provider")
     if offers:
         _settings.name_after(offers[0].module)
+    wanted = _settings.current
+    await _worker.anchor.release()
     if worker.is_leaving and worker.connection:
         await asyncio.shield(worker.connection.closed)
-    if worker.connection and worker.connection.is_open and worker.settings.command() != _settings.current.command():
+    is_outdated = worker.settings.command() != wanted.command() or worker.settings.is_quiet()
+    if worker.connection and worker.connection.is_open and is_outdated:
         if not worker.servings:
             # An earlier call has attached before the program's name and settings were known.
             await worker.leave()
-        elif worker.settings.flags != _settings.current.flags:
+        elif worker.settings.flags != wanted.flags:
+            _settings.current = before
             raise StartError("this event loop already serves with other settings; pass them to the first qmesh.serve")
     numbers: list[int] = []
     with _exit_on_sigterm():
@@ -74,6 +80,7 @@ def run(*served: object, flags: Sequence[str] = (), linger_ms: int | None = None
         async with serve(*served, flags=flags, linger_ms=linger_ms, **settings):
             await asyncio.Event().wait()
 
+    _settings.take_role("server")
     try:
         asyncio.run(main())
     except KeyboardInterrupt:

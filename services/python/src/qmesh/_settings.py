@@ -1,13 +1,16 @@
 """The settings with which this process starts its node."""
 
 import os
+import re
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeAlias
+from typing import Literal, TypeAlias
 
 Setting: TypeAlias = str | int | float | bool | os.PathLike[str] | Sequence[str] | None
+#: A caller has served nothing, a provider has entered `serve`, and a server does nothing but `run`.
+Role: TypeAlias = Literal["caller", "provider", "server"]
 #: Long enough for a supervisor to replace all of its workers.
 SUPERVISED_LINGER_MS = 5000
 
@@ -19,6 +22,7 @@ class Settings:
     linger_ms: int | None = None
     #: A test's node ignores the settings of the program and of the environment.
     is_pinned: bool = False
+    role: Role = "caller"
 
     def command(self) -> list[str]:
         return ["host", f"--default-name={self.default_name or name_of('__main__')}", *self.flags]
@@ -31,18 +35,45 @@ class Settings:
             return self.linger_ms
         return SUPERVISED_LINGER_MS if _is_supervised() else 0
 
+    def value_of(self, flag: str) -> str | None:
+        words = _by_flag(self.flags).get(flag, [])
+        return words[-1].removeprefix(f"{flag}=") if words else None
+
+    def has_successors(self) -> bool:
+        """Whether this process is one of a pool or of a supervisor, whose other processes go on using its node."""
+        return self.linger() > 0 or _is_forked or _is_child_of_multiprocessing()
+
+    def is_quiet(self) -> bool:
+        """Whether this process is a script that only calls, to which the node's routine events are noise."""
+        return self.role == "caller" and not self.is_pinned and not self.has_successors()
+
 
 current = Settings()
+_is_forked = False
 
 
 def configure(*, flags: Sequence[str] = (), linger_ms: int | None = None, **settings: Setting) -> None:
     """Sets the flags of `qmesh host` for this process, before its first call: `data_dir="state"` is `--data-dir=state`.
 
     A list repeats its flag, and True is a flag without a value. `linger_ms` is how long the node outlives its last worker.
+    Each setting replaces its own earlier value, and keeps the other settings. None changes nothing.
     """
     global current
-    if not current.is_pinned:
-        current = replace(current, flags=(*flags_of(settings), *flags) or current.flags, linger_ms=current.linger_ms if linger_ms is None else linger_ms)
+    if current.is_pinned:
+        return
+    # An empty list has no flag, but still replaces the earlier values.
+    replaced: dict[str, list[str]] = {_flag_of(name): [] for name, value in settings.items() if value is not None}
+    merged = _by_flag(current.flags) | replaced | _by_flag([*flags_of(settings), *flags])
+    current = replace(current, flags=tuple(word for words in merged.values() for word in words))
+    if linger_ms is not None:
+        current = replace(current, linger_ms=linger_ms)
+
+
+def take_role(role: Role) -> None:
+    """Notes that this process serves. `run` enters `serve`, so the first role stays."""
+    global current
+    if current.role == "caller" and not current.is_pinned:
+        current = replace(current, role=role)
 
 
 def name_after(module: str) -> None:
@@ -55,7 +86,7 @@ def name_after(module: str) -> None:
 def flags_of(settings: Mapping[str, Setting]) -> list[str]:
     flags = []
     for name, value in settings.items():
-        flag = "--" + name.strip("_").replace("_", "-")
+        flag = _flag_of(name)
         if value is True:
             flags.append(flag)
         elif value is False:
@@ -64,6 +95,21 @@ def flags_of(settings: Mapping[str, Setting]) -> list[str]:
             values = value if isinstance(value, Sequence) and not isinstance(value, str) else [value]
             flags += [f"{flag}={os.fspath(each) if isinstance(each, os.PathLike) else each}" for each in values]
     return flags
+
+
+def _flag_of(name: str) -> str:
+    return "--" + name.strip("_").replace("_", "-")
+
+
+def _by_flag(words: Sequence[str]) -> dict[str, list[str]]:
+    """Groups the words of a command line. A value that is a word of its own belongs to the flag before it."""
+    groups: dict[str, list[str]] = {}
+    flag = ""
+    for word in words:
+        if match := re.match(r"--[^=]+|-[a-zA-Z]", word):
+            flag = match[0]
+        groups.setdefault(flag, []).append(word)
+    return groups
 
 
 def name_of(module: str) -> str:
@@ -78,5 +124,18 @@ def name_of(module: str) -> str:
 def _is_supervised() -> bool:
     if "gunicorn.arbiter" in sys.modules and os.environ.get("SERVER_SOFTWARE", "").startswith("gunicorn"):
         return True
+    return "uvicorn._subprocess" in sys.modules and _is_child_of_multiprocessing()
+
+
+def _is_child_of_multiprocessing() -> bool:
     multiprocessing = sys.modules.get("multiprocessing")
-    return "uvicorn._subprocess" in sys.modules and multiprocessing is not None and multiprocessing.parent_process() is not None
+    return multiprocessing is not None and multiprocessing.parent_process() is not None
+
+
+def _after_fork() -> None:
+    global _is_forked
+    _is_forked = True
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_after_fork)

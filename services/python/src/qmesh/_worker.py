@@ -11,11 +11,12 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from . import _frames, _logs, _settings
-from ._attachment import LEAVE, LEAVING_SECONDS, Attachment, attach
+from . import _background, _frames, _logs, _settings
+from ._attachment import LEAVE, LEAVING_SECONDS, Address, Attachment, attach
 from ._connection import Connection, logger
 from ._errors import CallError, Failure, StartError
 from ._invocation import Offer
+from ._settings import Settings
 
 T = TypeVar("T")
 BACKOFF_SECONDS_MIN, BACKOFF_SECONDS_MAX = 0.05, 5.0
@@ -141,7 +142,8 @@ class Worker:
             logger.warning("the node has stopped; attaching again")
 
     async def _attach(self) -> Attachment:
-        attaching = _in_thread(lambda: attach(self.settings))
+        address = await anchor.hold() if self._needs_anchor() else None
+        attaching = _in_thread(lambda: attach(self.settings, address))
         try:
             return await asyncio.shield(attaching)
         except asyncio.CancelledError:
@@ -151,6 +153,16 @@ class Worker:
                 with attaching.result().socket:
                     await _in_thread(attaching.result().leave)
             raise
+
+    def _needs_anchor(self) -> bool:
+        is_beside_program = self.loop is not _background.loop and threading.current_thread() is not threading.main_thread()
+        return is_beside_program and self.settings.role == "caller" and not self.settings.is_pinned
+
+    async def stop(self) -> None:
+        """Leaves as at the end of the event loop, even while it is still attaching."""
+        if self._keeper is not None:
+            self._keeper.cancel()
+            await asyncio.wait([self._keeper])
 
     def _wake(self, result: Connection | StartError) -> None:
         waiting, self._waiting = self._waiting, []
@@ -173,6 +185,44 @@ class Worker:
             if not (self.loop.is_running() or connection.offers):
                 connection.attachment.leave()
             connection.attachment.sever()
+
+
+class Anchor:
+    """An idle worker that keeps the node running between short-lived event loops.
+
+    Under WSGI, Django and Flask run each async view in a new loop, beside the main thread.
+    """
+
+    def __init__(self) -> None:
+        self._worker: Worker | None = None
+        #: All that selects and configures the worker's node.
+        self._origin: tuple[Settings, dict[str, str], str] | None = None
+
+    async def hold(self) -> Address:
+        """Keeps the node of the current settings running, and returns its address."""
+        return await asyncio.wrap_future(_background.submit(self._hold()))
+
+    async def release(self) -> None:
+        if self._worker is not None:
+            await asyncio.wrap_future(_background.submit(self._release()))
+
+    async def _hold(self) -> Address:
+        variables = {name: value for name, value in _settings.current.environment().items() if name.startswith("QMESH_")}
+        origin = _settings.current, variables, os.getcwd()
+        if origin != self._origin:
+            self._origin = origin
+            await self._release()
+        if self._worker is None:
+            self._worker = Worker(asyncio.get_running_loop())
+        return (await self._worker.connect()).attachment.address
+
+    async def _release(self) -> None:
+        worker, self._worker = self._worker, None
+        if worker is not None:
+            await worker.stop()
+
+
+anchor = Anchor()
 
 
 def current() -> Worker:
@@ -234,6 +284,9 @@ def abandon_all(*, keep: asyncio.AbstractEventLoop | None = None) -> None:
 
 
 def _after_fork() -> None:
+    global anchor
+    _inherited.append(anchor)
+    anchor = Anchor()
     for worker in _workers.values():
         _inherited.append(worker)
         if worker.connection:
