@@ -15,7 +15,7 @@ from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
 import msgspec
 
 from ._errors import DefinitionError
-from ._hints import Width, wire_name
+from ._hints import Width, variant_classes, wire_name
 from ._shapes import NO_DEFAULT, Array, Choice, Constrained, Definitions, Field, Record, Scalar, Schema, Shape, Table, Tuple, WideInteger
 
 _BYTES = {"type": "string", "contentEncoding": "base64"}
@@ -66,9 +66,13 @@ def docs_of(owner: Any) -> str:
 
 
 class Analysis:
-    """Remembers the records that it has seen, so that types may be recursive. `where` names a hint in errors."""
+    """Remembers the records that it has seen, so that types may be recursive. `where` names a hint in errors.
 
-    def __init__(self) -> None:
+    With `is_trusted`, the shapes read values that this program's models have already validated.
+    """
+
+    def __init__(self, *, is_trusted: bool = False) -> None:
+        self._is_trusted = is_trusted
         self._records: dict[Any, Shape] = {}
         self._aliases: list[Any] = []
 
@@ -81,7 +85,7 @@ class Analysis:
             return self.shape(arguments[0], where)
         if origin in (typing.Union, types.UnionType):
             variants = [self.shape(each, where) for each in arguments if each not in (types.NoneType, msgspec.UnsetType)]
-            return Choice(variants, types.NoneType in arguments) if variants else self.shape(None, where)
+            return Choice(variants, types.NoneType in arguments, variant_classes(hint)) if variants else self.shape(None, where)
         if origin is Literal:
             return _enumeration(hint, arguments, where)
         if isinstance(hint, TypeVar):
@@ -99,7 +103,7 @@ class Analysis:
                 return Array(tuple, self.shape(arguments[0] if arguments else Any, where))
             return Tuple(tuple, [self.shape(each, where) for each in arguments])
         if origin in _TABLES:
-            return self._table(*(arguments or (str, Any)), where=where)
+            return self._table(*(arguments or (Any, Any)), where=where)
         if isinstance(origin, type):
             return self._records.get(hint) or self._class(hint, origin, where)
         raise DefinitionError(f"{where}: the type {hint!r} is not supported; {_REMEDY}")
@@ -115,7 +119,7 @@ class Analysis:
     def _annotated(self, hint: Any, where: str) -> Shape:
         base, *notes = get_args(hint)
         if any(type(note).__module__.partition(".")[0] in ("pydantic", "annotated_types") for note in notes):
-            return _model(hint, where)
+            return _model(hint, where, self._is_trusted)
         shape = WideInteger() if Width("int128") in notes else self.shape(base, where)
         for note in notes:
             if isinstance(note, Width):
@@ -130,11 +134,11 @@ class Analysis:
         kind = next(iter(definitions.schemas.values()), schema).get("type")
         if kind not in ("string", "integer") or "contentEncoding" in schema:
             raise DefinitionError(f"{where}: keys of the type {key!r} are not supported; use str or int keys, or a list of pairs")
-        return Table(shape, self.shape(value, where), kind == "integer")
+        return Table(shape, self.shape(value, where), kind == "integer", has_untyped_keys=key is Any)
 
     def _class(self, hint: Any, cls: Any, where: str) -> Shape:
         if hasattr(cls, "__get_pydantic_core_schema__") or hasattr(cls, "__pydantic_validator__"):
-            return _model(hint, where)
+            return _model(hint, where, self._is_trusted)
         if issubclass(cls, enum.Flag):
             raise DefinitionError(f"{where}: the flags {cls.__name__} are not supported; use a set of an enum")
         if issubclass(cls, enum.Enum):
@@ -220,9 +224,9 @@ def _constrained(shape: Shape, base: Any, meta: msgspec.Meta, where: str) -> Sha
     return Constrained(shape, keywords | (meta.extra_json_schema or {}), check)
 
 
-def _model(hint: Any, where: str) -> Shape:
+def _model(hint: Any, where: str, is_trusted: bool) -> Shape:
     try:
         from ._pydantic import Model
     except ImportError:
         raise DefinitionError(f"{where}: these constraints need pydantic 2; install it, or use msgspec.Meta") from None
-    return Model(hint, where)
+    return Model(hint, where, is_trusted)

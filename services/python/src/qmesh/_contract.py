@@ -10,6 +10,7 @@ from typing import Any, NotRequired, TypedDict, get_args, get_origin
 import msgspec
 
 from ._analysis import Analysis, docs_of, hints_of, signature_of
+from ._checked import ArgumentsCodec, CheckedCodec, StateCodec, UploadCodec
 from ._codec import UNTYPED, Codec
 from ._errors import DefinitionError, InvalidValueError
 from ._hints import wire_name
@@ -20,17 +21,14 @@ _LIBRARIES = ("builtins", "typing", "abc", "pydantic", "msgspec")
 
 
 class Method:
-    """A method with its resolved hints."""
+    """A method with its resolved hints. Unless it is only declared, the same models write and read its values."""
 
-    def __init__(self, cls: type, attribute: str, analysis: Analysis) -> None:
+    def __init__(self, cls: type, attribute: str, analysis: Analysis, *, is_implemented: bool) -> None:
         function, where = getattr(cls, attribute), f"{cls.__name__}.{attribute}"
         self.attribute, self.where, self.function = attribute, where, function
         self.name: str = mark(cls, attribute, "name") or attribute
         self.reads, self.idempotent, self.one_way = (bool(mark(cls, attribute, each)) for each in ("reads", "idempotent", "one_way"))
         hints, parameters = hints_of(function, cls), list(inspect.signature(function).parameters.values())[1:]
-
-        def codec(hint: Any, what: str) -> Codec:
-            return Codec(hint, analysis.shape(hint, f"{where}, {what}"))
 
         self.upload: Codec | None = None
         self.upload_parameter = ""
@@ -42,18 +40,18 @@ class Method:
                 shape = analysis.shape(hint, f"{where}, parameter {name}")
                 self.record.fields.append(Field(name, wire_name(name, hint), shape, default is NO_DEFAULT, default))
             elif self.upload is None:
-                self.upload, self.upload_parameter = codec(item, f"parameter {name}"), name
+                self.upload, self.upload_parameter = UploadCodec(item, analysis.shape(item, f"{where}, parameter {name}")), name
             else:
                 raise DefinitionError(f"{where} takes two streams; use one stream of a union")
-        self._renamed = {each.attribute: each.name for each in self.record.fields if each.attribute != each.name}
-        self.record.is_foreign = bool(self._renamed)
+        self.record.is_foreign = any(each.attribute != each.name for each in self.record.fields)
         members = {each.attribute: hints[each.attribute] if each.is_required else NotRequired[hints[each.attribute]] for each in self.record.fields}
         typed_dict: Any = TypedDict
-        self.arguments = Codec(typed_dict("Arguments", members), self.record)
+        self.arguments = ArgumentsCodec(typed_dict("Arguments", members), self.record, is_sparse=is_implemented)
 
         item = _item_of(hints["return"])
         self.download = item is not None
-        self.answer = codec(hints["return"] if item is None else item, "result")
+        result = hints["return"] if item is None else item
+        self.answer = CheckedCodec(result, Analysis(is_trusted=is_implemented).shape(result, f"{where}, result"), is_whole=False)
         if self.download == inspect.iscoroutinefunction(inspect.unwrap(function)):
             remedy = "`yield` its items, or make it a plain `def` that returns the iterator" if self.download else "make it `async def`"
             remedy = "annotate it with `-> AsyncIterator[Item]`" if inspect.isasyncgenfunction(function) else remedy
@@ -75,8 +73,6 @@ class Method:
                 raise TypeError(f"{self.where}: {error}") from None
             raise TypeError(f"{self.where}: missing the stream {self.upload_parameter!r}")
         upload = values.pop(self.upload_parameter) if self.upload else None
-        if self._renamed:
-            values = {self._renamed.get(name, name): value for name, value in values.items()}
         return self.arguments.encode(values), upload
 
     def describe(self, definitions: Definitions) -> Schema:
@@ -101,10 +97,11 @@ class State:
 
     def __init__(self, cls: type, version: int, migrations: Mapping[int, Callable[[Any], Any]]) -> None:
         self.cls, self.version = cls, version
-        self.codec = Codec(cls, Analysis().shape(cls, cls.__name__))
+        self.codec = StateCodec(cls)
         self.migrations = {old: (_input_of(migrate), migrate) for old, migrate in migrations.items()}
         try:
-            self.codec.decode(self.codec.encode(cls()))
+            #: A new entity is stored if it differs from this one, as it does with a default such as `uuid4`.
+            self.initial = self.codec.encode_new(cls())
         except (TypeError, ValueError) as error:
             raise DefinitionError(f"a new entity is `{cls.__name__}()`, so give each field a default of its type: {error}") from None
 
@@ -146,7 +143,7 @@ class Contract:
     @functools.cached_property
     def methods(self) -> list[Method]:
         analysis = Analysis()
-        methods = [Method(self.cls, attribute, analysis) for attribute in self._attributes]
+        methods = [Method(self.cls, attribute, analysis, is_implemented=self.limits is not None) for attribute in self._attributes]
         for method in methods:
             if self.version is not None and method.download and not method.reads:
                 raise DefinitionError(f"{method.where} returns a stream, which an entity can only do without changes; mark it with @qmesh.reads")
@@ -209,4 +206,4 @@ def _item_of(hint: Any) -> Any:
 def _input_of(migrate: Callable[[Any], Any]) -> Codec:
     parameter = next(iter(inspect.signature(migrate).parameters))
     hint = hints_of(migrate).get(parameter)
-    return UNTYPED if hint is None else Codec(hint, Analysis().shape(hint, migrate.__qualname__))
+    return UNTYPED if hint is None else Codec(hint, Analysis(is_trusted=True).shape(hint, migrate.__qualname__))

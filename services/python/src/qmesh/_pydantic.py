@@ -1,12 +1,19 @@
 """The shape of what pydantic validates. This module is imported only if a hint needs it."""
 
+import contextlib
+from collections.abc import Iterable
+from decimal import Decimal
 from typing import Any
 
 import pydantic
 from pydantic.json_schema import GenerateJsonSchema
 
+from ._core_schemas import annotations, nodes, trusting_validator
 from ._errors import DefinitionError, InvalidValueError
+from ._hints import variant_classes
 from ._shapes import INTEGER_KEYS, Definitions, Schema, Shape
+
+_KINDS = {"any": Any, "decimal": Decimal}
 
 
 class _Generator(GenerateJsonSchema):
@@ -56,7 +63,7 @@ class _Generator(GenerateJsonSchema):
 class Model(Shape):
     is_foreign = True
 
-    def __init__(self, hint: Any, where: str) -> None:
+    def __init__(self, hint: Any, where: str, is_trusted: bool) -> None:
         # msgspec would write a pydantic dataclass without its aliases, and other annotated types with extensions.
         self.is_renamed = not (isinstance(hint, type) and issubclass(hint, pydantic.BaseModel))
         try:
@@ -65,6 +72,23 @@ class Model(Shape):
             self._schema = pydantic.TypeAdapter(list[hint]).json_schema(schema_generator=_Generator)
         except (TypeError, pydantic.PydanticUserError, pydantic.PydanticUndefinedAnnotation) as error:
             raise DefinitionError(f"{where}: {error}") from None
+        core = self._adapter.core_schema
+        self._classes = [node["cls"] for node in nodes(core) if node["type"] in ("model", "dataclass")]
+        self._kinds = [_KINDS[node["type"]] for node in nodes(core) if node["type"] in _KINDS]
+        self._notes = annotations(hint, self._classes)
+        self._trusting = trusting_validator(core, self._classes, self._notes) if is_trusted else None
+        self.has_untyped_keys = any(node["type"] == "dict" and node.get("keys_schema", {}).get("type", "any") == "any" for node in nodes(core))
+        self.skips_validators = self._trusting is not None
+        self.validates_input = not is_trusted and not isinstance(hint, type)
+
+    def kinds(self) -> Iterable[Any]:
+        return self._kinds
+
+    def classes(self) -> Iterable[type]:
+        return self._classes
+
+    def unions(self) -> Iterable[frozenset[type]]:
+        return map(variant_classes, self._notes)
 
     def schema(self, definitions: Definitions) -> Schema:
         found = self._schema.get("$defs", {})
@@ -78,6 +102,10 @@ class Model(Shape):
         return dict(_relink(self._schema["items"], references))
 
     def read(self, value: Any) -> Any:
+        if self._trusting is not None:
+            # A value in an older form needs the validators after all.
+            with contextlib.suppress(pydantic.ValidationError):
+                return self._trusting.validate_python(value, strict=False)
         try:
             # A strict model would reject the strings that stand for dates and UUIDs.
             return self._adapter.validate_python(value, strict=False)

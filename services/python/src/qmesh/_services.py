@@ -99,7 +99,7 @@ async def _turn(invocation: Invocation, state: State, attribute: str, arguments:
     """Runs an exclusive method, and leaves what it has changed in `invocation.commit`."""
     entity, before = _load(state, invocation.frame)
     if before is None and invocation.frame.state == _frames.NIL:
-        before = state.codec.encode(entity)
+        before = state.initial
     commit = invocation.commit = {}
     try:
         result = await getattr(entity, attribute)(**arguments)
@@ -114,10 +114,7 @@ def _store(state: State, entity: Any, before: msgspec.Raw | None, commit: dict[s
     if commit.get("delete"):
         return
     try:
-        after = state.codec.encode(entity)
-        if after != before:
-            # A state that cannot be read again would fail every later call.
-            state.codec.decode(after)
+        if (after := state.codec.encode_changed(entity, before)) is not None:
             commit["state"] = after
     except InvalidValueError as error:
         raise RejectedError("unknown", "bad_reply", f"the new state does not fit its type: {error}") from None

@@ -77,6 +77,12 @@ class Shape:
     has_extension = False
     #: Whether msgspec would write it under other names.
     is_renamed = False
+    #: Whether it reads values without the user's validators.
+    skips_validators = False
+    #: Whether it runs validators on values that no model has validated yet.
+    validates_input = False
+    #: Whether it has a dict whose hint allows any key.
+    has_untyped_keys = False
 
     def schema(self, definitions: Definitions) -> Schema:
         raise NotImplementedError
@@ -85,6 +91,18 @@ class Shape:
         raise NotImplementedError
 
     def parts(self) -> Iterable["Shape"]:
+        return ()
+
+    def kinds(self) -> Iterable[Any]:
+        """The hints of its scalars. Like `classes` and `unions`, this leaves out its parts."""
+        return ()
+
+    def classes(self) -> Iterable[type]:
+        """The classes of its records."""
+        return ()
+
+    def unions(self) -> Iterable[frozenset[type]]:
+        """The classes of the variants of each union."""
         return ()
 
 
@@ -101,6 +119,9 @@ class Scalar(Shape):
 
     def read(self, value: Any) -> Any:
         return convert(value, self.hint)
+
+    def kinds(self) -> Iterable[Any]:
+        return (self.hint,)
 
 
 class WideInteger(Shape):
@@ -171,6 +192,7 @@ class Table(Shape):
     key: Shape
     value: Shape
     has_integer_keys: bool
+    has_untyped_keys: bool = False
 
     def schema(self, definitions: Definitions) -> Schema:
         value = self.value.schema(definitions)
@@ -240,13 +262,17 @@ class Record(Shape):
     def parts(self) -> Iterable[Shape]:
         return (each.shape for each in self.fields)
 
+    def classes(self) -> Iterable[type]:
+        return (self.build,) if isinstance(self.build, type) and not issubclass(self.build, dict) else ()
+
 
 @dataclass(eq=False)
 class Choice(Shape):
-    """A union. Without a tag, a value is the first variant that it fits."""
+    """A union. Without a tag, a value is the first variant that keeps the most of it."""
 
     variants: list[Shape]
     is_nullable: bool
+    variant_classes: frozenset[type]
 
     def _tag(self) -> str | None:
         """The field whose constant differs in all variants."""
@@ -268,17 +294,43 @@ class Choice(Shape):
                 if _constants(variant)[tag] == value.get(tag):
                     return variant.read(value)
             raise InvalidValueError(f"expected one of {[_constants(variant)[tag] for variant in self.variants]}", f".{tag}")
-        errors = []
-        for variant in self.variants:
+        errors, fits = [], []
+        # Bytes also accept a string, as base64.
+        for variant in sorted(self.variants, key=_is_binary) if isinstance(value, str) else self.variants:
             try:
-                return variant.read(value)
+                fits.append(variant.read(value))
             except InvalidValueError as error:
                 errors.append(error)
+            if fits and not isinstance(value, dict | list):
+                break
+        if fits:
+            return fits[0] if len(fits) == 1 else min(fits, key=lambda fit: _distance(value, plain(fit, is_whole=True)))
         deepest = max(errors, key=lambda error: len(error.path))
         raise deepest if deepest.path or len(errors) == 1 else InvalidValueError(f"fits no variant: {'; '.join(map(str, errors))}")
 
     def parts(self) -> Iterable[Shape]:
         return self.variants
+
+    def unions(self) -> Iterable[frozenset[type]]:
+        return (self.variant_classes,)
+
+
+def _is_binary(shape: Shape) -> bool:
+    return _is_binary(shape.inner) if isinstance(shape, Constrained) else isinstance(shape, Scalar) and "contentEncoding" in shape.described
+
+
+def _distance(given: Any, kept: Any) -> tuple[int, int, int]:
+    """Counts the fields that a variant has dropped, the values that it has converted, and the fields that it has added."""
+    if isinstance(given, dict) and isinstance(kept, dict):
+        own = (len(given.keys() - kept.keys()), 0, len(kept.keys() - given.keys()))
+        inner = [_distance(item, kept[key]) for key, item in given.items() if key in kept]
+    elif isinstance(given, list) and isinstance(kept, list):
+        own = (max(len(given) - len(kept), 0), 0, 0)
+        inner = [_distance(item, other) for item, other in zip(given, kept, strict=False)]
+    else:
+        return (0, int(isinstance(given, str) != isinstance(kept, str)), 0)
+    dropped, converted, added = map(sum, zip(own, *inner, strict=True))
+    return dropped, converted, added
 
 
 def _constants(shape: Shape) -> dict[str, Any]:
