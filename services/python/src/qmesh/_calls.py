@@ -6,13 +6,13 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeAlias
 
-from msgspec import Raw
+from msgspec import Raw, msgpack
 
 from . import _frames, _tracing, _worker
 from ._codec import UNTYPED, Codec
 from ._connection import Connection, TooLargeError
 from ._context import adopted_trace, current
-from ._errors import Code, Failure, InvalidValueError, StartError
+from ._errors import Code, Failure, InvalidValueError, ServiceError, StartError
 from ._streams import Inflow, Outflow
 
 Duration: TypeAlias = float | timedelta
@@ -28,11 +28,19 @@ class Request:
     answer: Codec = UNTYPED
     upload: Any = None
     item: Codec | None = None
+    error_data: Codec | None = None
+    #: What an operation needs of the node.
+    feature: str | None = None
 
 
 def milliseconds(duration: Duration) -> int:
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     return max(1, round(seconds * 1000)) if seconds > 0 else 0
+
+
+def packed(arguments: dict[str, Any]) -> Raw:
+    """Encodes the arguments of an operation, which are plain or already encoded."""
+    return Raw(msgpack.encode(arguments))
 
 
 def unsendable(error: InvalidValueError) -> Failure:
@@ -46,6 +54,8 @@ async def call(request: Request) -> Any:
     connection = worker.connection
     if connection is None or not connection.is_open:
         connection = await _connect(worker, request)
+    if request.feature is not None:
+        connection.require(request.feature)
     id, answer = _begin(connection, request, None if request.item is None else {"upload": True})
     uploading = None if request.item is None else _upload(connection, id, request.upload, request.item)
     try:
@@ -53,6 +63,9 @@ async def call(request: Request) -> Any:
     except asyncio.CancelledError:
         connection.calls.pop(id, None)
         connection.send((_frames.CANCEL, id))
+        raise
+    except ServiceError as error:
+        _read_data(request, error)
         raise
     finally:
         if uploading is not None:
@@ -83,6 +96,16 @@ async def stream(request: Request) -> AsyncGenerator[Any, None]:
 async def operate(operation: str, **arguments: Any) -> Any:
     """Calls an operation of the host."""
     return await call(Request("", operation, None, UNTYPED.encode({name: value for name, value in arguments.items() if value is not None})))
+
+
+def _read_data(request: Request, error: ServiceError) -> None:
+    if request.error_data is None or error.data is None:
+        return
+    try:
+        error.data = request.error_data.read(error.data)
+    except InvalidValueError as invalid:
+        message = f"the data of an error of {request.service}/{request.method} does not fit its type: {invalid}"
+        raise Failure(Code.INTERNAL, message, "unknown", "bad_reply") from error
 
 
 async def _connect(worker: _worker.Worker, request: Request) -> Connection:

@@ -21,6 +21,8 @@ class CallOptions(TypedDict, total=False):
     timeout: Duration | None
     #: Makes a repeated call of a durable entity return its first answer.
     idempotency_key: str | None
+    #: Shares idempotency keys with all callers that name this scope. Otherwise they belong to the node, the entity or the mailbox.
+    idempotency_scope: str | None
     retries: int | None
     metadata: Mapping[str, str] | None
     #: The name of the node to call.
@@ -48,7 +50,7 @@ class TypedClient:
             arguments, upload = method.bind(args, kwargs)
         except InvalidValueError as error:
             raise unsendable(error) from None
-        return Request(self._service, method.name, self._options, arguments, method.answer, upload, method.upload)
+        return Request(self._service, method.name, self._options, arguments, method.answer, upload, method.upload, method.error_data)
 
 
 class UntypedMethod:
@@ -95,7 +97,7 @@ def client(service: str, /, **options: Unpack[CallOptions]) -> UntypedClient: ..
 def client(service: Callable[..., T], /, **options: Unpack[CallOptions]) -> T: ...
 def client(service: Any, /, **options: Unpack[CallOptions]) -> Any:
     """Returns a client with the methods of a class, or an untyped one for a service's name. It is cheap, and connects at its first call."""
-    sent = _sent(options) if options else None
+    sent = sent_options(options) if options else None
     if isinstance(service, str):
         if not service:
             raise ValueError("the name of the service is empty")
@@ -116,7 +118,7 @@ def request_of(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Re
     return owner._request(described, args, kwargs)
 
 
-def _sent(options: Mapping[str, Any]) -> dict[str, Any]:
+def sent_options(options: Mapping[str, Any]) -> dict[str, Any]:
     if not options.keys() <= _OPTIONS:
         raise TypeError(f"unknown option {min(options.keys() - _OPTIONS)!r}; the options are {', '.join(sorted(_OPTIONS))}")
     sent = {name: value for name, value in options.items() if value is not None}
@@ -126,6 +128,8 @@ def _sent(options: Mapping[str, Any]) -> dict[str, Any]:
         sent["timeout_ms"] = milliseconds(sent.pop("timeout"))
     if "metadata" in sent:
         sent["metadata"] = dict(sent["metadata"])
+    if "idempotency_scope" in sent:
+        sent.setdefault("metadata", {})["idempotency-scope"] = sent.pop("idempotency_scope")
     return sent
 
 

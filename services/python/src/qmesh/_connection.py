@@ -39,6 +39,8 @@ class Connection(asyncio.Protocol):
         self.offers: dict[int, Offer] = {}
         #: By the number of the offer.
         self.draining: defaultdict[int, asyncio.Event] = defaultdict(asyncio.Event)
+        #: The offers that the node has accepted, and which wait for their `ready`.
+        self.warming: set[int] = set()
         self.calls: dict[int, asyncio.Future[msgspec.Raw]] = {}
         self.invocations: dict[int, Invocation] = {}
         self.inflows: dict[int, Inflow] = {}
@@ -57,6 +59,15 @@ class Connection(asyncio.Protocol):
     def next_id(self) -> int:
         self._last_id += 2
         return self._last_id
+
+    def require(self, feature: str) -> None:
+        """Raises unless the node has a feature, which an older one would ignore or misread."""
+        if feature not in self.attachment.welcome.features:
+            message = (
+                f"this program's node is older than its package, and lacks the feature `{feature}`; stop all processes of the program, "
+                "so that a new node starts, and unset QMESH_BINARY or point it at the package's version"
+            )
+            raise Failure(Code.UNIMPLEMENTED, message, "not_sent", "incompatible")
 
     def send(self, frame: tuple[Any, ...]) -> None:
         """Queues a frame for the one write of this iteration of the loop."""
@@ -180,4 +191,6 @@ class Connection(asyncio.Protocol):
             self.fail(id, Failure(Code.UNAVAILABLE, "the connection to this program's node has closed", "unknown", "connection_lost"))
         for invocation in list(self.invocations.values()):
             invocation.cancel()
+        for offer in self.offers.values():
+            offer.release()
         self.closed.set_result(None)

@@ -59,6 +59,12 @@ class Method:
         if self.one_way and (hints["return"] is not types.NoneType or self.upload):
             raise DefinitionError(f"{where} is one-way, so it must return None and take no stream")
 
+        self.error_data: Codec | None = None
+        if (data := mark(cls, attribute, "raises")) is not None:
+            if self.one_way or self.download:
+                raise DefinitionError(f"{where} is one-way or returns a stream, so its errors carry no data; remove @qmesh.raises")
+            self.error_data = CheckedCodec(data, Analysis(is_trusted=is_implemented).shape(data, f"{where}, error data"), is_whole=False)
+
         self._positional = [each.name for each in parameters if each.kind is not each.KEYWORD_ONLY]
         self._names = frozenset(each.name for each in parameters)
         self._required = frozenset(each.name for each in parameters if each.default is each.empty or each.name == self.upload_parameter)
@@ -89,6 +95,7 @@ class Method:
             "one_way": self.one_way,
             "idempotent": self.idempotent,
             "reads": self.reads,
+            **({"error_data": self.error_data.shape.schema(definitions)} if self.error_data else {}),
         }
 
 
@@ -109,7 +116,8 @@ class State:
         if version == self.version:
             return self.codec.decode(raw)
         if version not in self.migrations:
-            raise InvalidValueError(f"it has version {version}, and this program has version {self.version} and no migration for it")
+            remedy = f"add `migrations={{{version}: function}}` to @qmesh.entity" if version < self.version else "deploy the newer program again"
+            raise InvalidValueError(f"it has version {version}, and this program has version {self.version} and no migration for it; {remedy}")
         codec, migrate = self.migrations[version]
         migrated = migrate(codec.decode(raw))
         if not isinstance(migrated, self.cls):
@@ -121,7 +129,14 @@ class Contract:
     """What a decorator knows of its class. Hints are resolved at first use, because they may name later classes."""
 
     def __init__(
-        self, cls: type, name: str, *, limits: Mapping[str, Any] | None, version: int | None = None, migrations: Mapping[int, Any] | None = None
+        self,
+        cls: type,
+        name: str,
+        *,
+        limits: Mapping[str, Any] | None,
+        version: int | None = None,
+        migrations: Mapping[int, Any] | None = None,
+        indexes: Mapping[str, str] | None = None,
     ) -> None:
         self.cls, self.name = cls, name
         #: Arguments of the operation `serve`. None for a contract without an implementation.
@@ -129,10 +144,20 @@ class Contract:
         #: None for a service without entities.
         self.version = version
         self._migrations = migrations or {}
+        self.indexes = indexes or {}
         functions = _functions(cls)
+        self.schedules = {each: times for each in functions if (times := mark(cls, each, "schedule"))}
+        self.warm_ups = [each for each in functions if mark(cls, each, "warm_up")]
         self.reminders = [each for each in functions if mark(cls, each, "reminder")]
         self.consumers = [each for each in functions if hasattr(getattr(cls, each), "__qmesh_consumer__")]
-        self._attributes = [each for each in functions if not each.startswith("_") and each not in (*self.reminders, *self.consumers)]
+        jobs = {*self.reminders, *self.schedules, *self.warm_ups, *self.consumers}
+        self._attributes = [each for each in functions if not each.startswith("_") and each not in jobs]
+        if self.schedules and version is None:
+            raise DefinitionError(f"{cls.__name__}.{min(self.schedules)} has a schedule, which needs @qmesh.entity")
+        if both := self.schedules.keys() & self.reminders:
+            raise DefinitionError(f"{cls.__name__}.{min(both)} is a reminder and has a schedule; give each its own method")
+        if self.warm_ups and (version is not None or len(self.warm_ups) > 1):
+            raise DefinitionError(f"{cls.__name__}.{self.warm_ups[-1]}: a service has at most one warm-up, and an entity has none")
         if self.reminders and version is None:
             raise DefinitionError(f"{cls.__name__}.{self.reminders[0]} is a reminder, which needs @qmesh.entity")
         if self.consumers and version is not None:
@@ -156,10 +181,14 @@ class Contract:
     def describe(self) -> Schema:
         definitions = Definitions()
         methods = [method.describe(definitions) for method in self.methods]
-        entity = None
+        entity: Schema | None = None
         if self.state:
             schema = self.state.codec.shape.schema(definitions)
             entity = {"schema": schema, "version": self.version, "migrates": sorted(self._migrations), "reminders": self.reminders}
+            if self.indexes:
+                entity["indexes"] = [{"name": name, "path": path.split(".")} for name, path in self.indexes.items()]
+            if self.schedules:
+                entity["schedules"] = [{"name": name, **times} for name, times in self.schedules.items()]
         return {"name": self.name, "docs": docs_of(self.cls), "methods": methods, "definitions": definitions.schemas, "entity": entity}
 
 

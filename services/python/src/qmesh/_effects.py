@@ -32,7 +32,7 @@ def cancel_reminder(job: Callable[[], Awaitable[object]], *, suffix: str | None 
 
 def delete_entity() -> None:
     """Removes this entity's state and reminders when the turn ends."""
-    _commit()["delete"] = True
+    current_commit()["delete"] = True
 
 
 def reminder_name(job: Any, suffix: str | None) -> str:
@@ -42,19 +42,21 @@ def reminder_name(job: Any, suffix: str | None) -> str:
 
 
 def _set_reminder(name: str, delay_ms: int | None) -> None:
-    commit = _commit()
+    commit = current_commit()
     commit["reminders"] = [*(each for each in commit.get("reminders", ()) if each[0] != name), (name, delay_ms)]
 
 
 def _enqueue(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, until_ok: bool) -> None:
-    commit, request = _commit(), request_of(method, args, kwargs)
+    commit, request = current_commit(), request_of(method, args, kwargs)
     commit.setdefault("outbox", []).append((request.service, request.method, request.options, request.arguments, until_ok))
 
 
-def _commit() -> dict[str, Any]:
+def current_commit(*, feature: str | None = None) -> dict[str, Any]:
     invocation = current.get()
     if invocation is not None and invocation.is_answered:
         raise RuntimeError("the handler has ended, so nothing more can be committed with it; await the task in the handler")
     if invocation is None or invocation.commit is None:
         raise RuntimeError("this works only in a reminder, or in an entity's method without @qmesh.reads")
+    if feature is not None:
+        invocation.connection.require(feature)
     return invocation.commit

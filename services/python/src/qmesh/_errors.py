@@ -1,7 +1,7 @@
 """Status codes and exceptions."""
 
 import enum
-from typing import Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, cast, overload
 
 T = TypeVar("T")
 Outcome = Literal["not_sent", "not_executed", "unknown", "answered"]
@@ -33,12 +33,22 @@ def code_of(number: int | None) -> Code:
 
 
 class Error(Exception):
-    """A handler's declared error. The caller gets its code and message, and an entity commits its changes."""
+    """A handler's declared error. The caller gets its code and message, and an entity commits its changes.
 
-    def __init__(self, code: Code, message: str) -> None:
+    The caller also gets `data`, whose type the method declares with `@qmesh.raises`.
+    """
+
+    data: Any = None
+    #: A subclass may have a `data` of its own, which is not sent.
+    _has_data = False
+
+    def __init__(self, code: Code, message: str, *, data: object = None) -> None:
         super().__init__(code, message)
         self.code = Code(code)
         self.message = str(message)
+        if data is not None:
+            self.data = data
+            self._has_data = True
 
     def __str__(self) -> str:
         return f"{self.code.name}: {self.message}"
@@ -61,11 +71,18 @@ def marked(error: CallError, *, is_internal: bool) -> CallError:
 
 
 class ServiceError(CallError):
-    """The service has answered with its own error. `value` is that error as plain data, if the contract describes it."""
+    """The service has answered with its own error. `value` is that error as plain data, if the contract describes it.
+
+    `data` is the error's data. It has the type that the client's method declares with `@qmesh.raises`, and is otherwise plain.
+    """
+
+    data: Any = None
 
     def __init__(self, code: Code, message: str, value: Any = None) -> None:
         super().__init__(code, message, value)
         self.code, self.message, self.value, self.outcome = code, message, value, "answered"
+        if isinstance(value, dict) and "data" in value:
+            self.data = value["data"]
 
     def __str__(self) -> str:
         return f"{self.code.name}: {self.message}"
@@ -79,6 +96,15 @@ class ServiceError(CallError):
         from ._codec import codec_of
 
         return codec_of(hint).read(self.value)
+
+
+class RunError(ServiceError):
+    """A run of a workflow has ended without an output."""
+
+    @property
+    def status(self) -> Literal["failed", "cancelled", "terminated"]:
+        """How it has ended."""
+        return cast(Literal["failed", "cancelled", "terminated"], self.value)
 
 
 class Failure(CallError):  # noqa: N818 - the name that it has in Rust and in the manual
@@ -101,6 +127,28 @@ class StreamError(CallError):
 
     def __str__(self) -> str:
         return f"{self.code.name}: {self.message}"
+
+
+class OperationError(Exception):
+    """A step or a child of a workflow has failed. If the function does not catch this, its run fails and is compensated."""
+
+    def __init__(self, message: str, *, is_permanent: bool = False) -> None:
+        super().__init__(message)
+        self.message = message
+        #: Whether the step has raised `Error`, as opposed to using up its attempts.
+        self.is_permanent = is_permanent
+
+
+class OperationTimeoutError(OperationError, TimeoutError):
+    """A signal, or the last attempt of a step, has timed out."""
+
+
+class RunCancelledError(Exception):
+    """The run of this workflow was cancelled, or has failed in another task. All its further operations raise this too."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message)
+        self.message = message
 
 
 class DefinitionError(TypeError):

@@ -17,6 +17,8 @@ class Welcomed(Struct):
     frame_bytes_max: int
     #: Whether the node reads `LOG`.
     logs: bool = False
+    #: What the node has beyond version 1 of the protocol.
+    features: frozenset[str] = frozenset()
 
 
 class Welcome(Struct, array_like=True, tag=WELCOME):

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 from msgspec import Raw
@@ -19,12 +20,17 @@ UNCAUGHT_PREFIX = "the handler did not catch "
 
 
 class Offer:
-    """A service or a consumer. `operation` and `arguments` offer it to the node."""
+    """A service, a workflow or a consumer. `operation` and `arguments` offer it to the node."""
 
     operation: str
     arguments: dict[str, Any]
     #: The module that defines it.
     module: str
+    #: What it needs of the node.
+    features: Sequence[str] = ()
+    #: What must succeed once before it gets calls.
+    warm_up: Callable[[], Awaitable[object]] | None = None
+    is_warm = False
 
     def invoke(self, connection: Connection, frame: _frames.Invoke) -> None:
         invocation = connection.invocations[frame.id] = Invocation(connection, frame, self)
@@ -33,6 +39,13 @@ class Offer:
 
     def prepare(self, invocation: "Invocation") -> None:
         """Runs before the next frame is read."""
+
+    def release(self) -> None:
+        """Drops what it keeps between invocations, once the node sends no more. It runs outside any task."""
+
+    def error_data(self, frame: _frames.Invoke, data: object) -> Raw | None:
+        """Encodes the data of a declared error, if a caller gets it."""
+        return None
 
     def name(self, frame: _frames.Invoke) -> str:
         """Names a handler in logs and spans."""
@@ -141,7 +154,8 @@ class Invocation:
             if self.is_answered:
                 return self._abort(error.code, error.message)
             try:
-                return self._answer((_frames.ERROR, self.frame.id, error.code, _text(error.message), None, self.commit or None))
+                data = self.offer.error_data(self.frame, error.data) if error._has_data else None
+                return self._answer((_frames.ERROR, self.frame.id, error.code, shortened(error.message), data, self.commit or None))
             except RejectedError as rejected:
                 error = rejected
         outcome, reason, code, message = "unknown", "panicked", None, f"the handler raised {type(error).__name__}"
@@ -153,7 +167,7 @@ class Invocation:
         elif isinstance(error, asyncio.CancelledError):
             reason, code, message = "cancelled", Code.CANCELLED if self.is_answered else None, "the handler was cancelled"
         else:
-            if cause := _call_error_in(error):
+            if cause := call_error_in(error):
                 # A prefix for each hop would push the cause beyond the length that a trace keeps.
                 is_relayed = UNCAUGHT_PREFIX in cause.message
                 code, message = cause.code, cause.message if is_relayed else f"{UNCAUGHT_PREFIX}{type(cause).__name__}: {cause}"
@@ -161,20 +175,20 @@ class Invocation:
             logger.error("%s raised an exception", name, exc_info=error)
         if self.is_answered:
             return self._abort(code or Code.UNKNOWN, message, is_internal=is_internal)
-        return self._answer((_frames.FAILURE, self.frame.id, outcome, reason, code, _text(message), None, is_internal))
+        return self._answer((_frames.FAILURE, self.frame.id, outcome, reason, code, shortened(message), None, is_internal))
 
     def _abort(self, code: Code, message: str, *, is_internal: bool = False) -> None:
         """Ends the returned stream."""
         if not self._is_cancelled:
             with contextlib.suppress(InvalidValueError):
-                self.connection.send((_frames.END, self.frame.id, code, _text(message), is_internal))
+                self.connection.send((_frames.END, self.frame.id, code, shortened(message), is_internal))
 
 
-def _text(message: str) -> str:
+def shortened(message: str) -> str:
     return message[:MESSAGE_CHARACTERS_MAX].encode(errors="replace").decode()
 
 
-def _call_error_in(error: BaseException) -> CallError | None:
+def call_error_in(error: BaseException) -> CallError | None:
     if isinstance(error, BaseExceptionGroup):
-        return next(filter(None, map(_call_error_in, error.exceptions)), None)
+        return next(filter(None, map(call_error_in, error.exceptions)), None)
     return error if isinstance(error, CallError) else None

@@ -5,6 +5,7 @@ bypass the redaction of the program's log handlers. So a record factory gives ea
 That filter sees what its log handler is about to write, and lets everything pass.
 """
 
+import asyncio
 import copy
 import json
 import logging
@@ -18,6 +19,7 @@ from uuid import UUID
 
 from . import _frames
 from ._context import adopted_trace, current
+from ._flow_loop import FlowLoop
 
 if TYPE_CHECKING:
     from ._connection import Connection
@@ -125,6 +127,10 @@ def install(any_connection: "Callable[[], Connection | None]") -> None:
         record = make_record(*args, **kwargs)
         # `makeLogRecord` makes a record without a name, and fills it in later.
         if _thread.is_formatting or not isinstance(record.name, str):
+            return record
+        if isinstance(loop := asyncio._get_running_loop(), FlowLoop) and loop.is_silent:
+            # A workflow's replay repeats its records. No log handler takes this level.
+            record.levelno = logging.NOTSET - 1
             return record
         invocation = current.get()
         connection = invocation.connection if invocation and invocation.connection.is_open else any_connection()

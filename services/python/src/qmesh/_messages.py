@@ -9,7 +9,8 @@ import msgspec
 
 from . import _frames
 from ._calls import Duration, milliseconds, operate
-from ._codec import codec_of
+from ._codec import UNTYPED, codec_of
+from ._effects import current_commit
 from ._errors import DefinitionError
 from ._invocation import Invocation, Offer
 from ._plain import plain
@@ -135,13 +136,33 @@ async def send(
     headers: Mapping[str, str] | None = None,
 ) -> Receipt:
     """Stores a message in a mailbox. Bytes and strings are sent as they are, and other values as JSON."""
-    if content_type is None and not isinstance(payload, str | bytes | bytearray | memoryview):
-        content_type = "application/json"
+    message = _outgoing(mailbox, payload, id=id, key=key, delay=delay, ttl=ttl, content_type=content_type, headers=headers)
+    return msgspec.convert(await operate("send", **message), Receipt)
+
+
+def send_after_commit(
+    mailbox: str,
+    payload: object,
+    *,
+    id: str | None = None,
+    key: str | None = None,
+    delay: Duration | None = None,
+    ttl: Duration | None = None,
+    content_type: str | None = None,
+    headers: Mapping[str, str] | None = None,
+) -> None:
+    """Like `send`, but the message is sent if, and only if, this turn of an entity is stored."""
+    commit = current_commit(feature="commit_messages")
+    message = _outgoing(mailbox, payload, id=id, key=key, delay=delay, ttl=ttl, content_type=content_type, headers=headers)
+    commit.setdefault("messages", []).append(UNTYPED.encode(message))
+
+
+def _outgoing(mailbox: str, payload: object, *, delay: Duration | None, ttl: Duration | None, **fields: object) -> dict[str, Any]:
+    if fields["content_type"] is None and not isinstance(payload, str | bytes | bytearray | memoryview):
+        fields["content_type"] = "application/json"
     delay_ms, ttl_ms = (None if each is None else milliseconds(each) for each in (delay, ttl))
-    receipt = await operate(
-        "send", mailbox=mailbox, payload=_bytes(payload), id=id, key=key, delay_ms=delay_ms, ttl_ms=ttl_ms, content_type=content_type, headers=headers
-    )
-    return msgspec.convert(receipt, Receipt)
+    message = {"mailbox": mailbox, "payload": _bytes(payload), "delay_ms": delay_ms, "ttl_ms": ttl_ms, **fields}
+    return {name: value for name, value in message.items() if value is not None}
 
 
 async def publish(topic: str, payload: object, *, headers: Mapping[str, str] | None = None, retain: bool = False) -> None:

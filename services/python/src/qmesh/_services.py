@@ -11,6 +11,9 @@ from ._errors import DefinitionError, Error, InvalidValueError
 from ._invocation import Invocation, Offer, RejectedError
 from ._streams import Inflow, Outflow
 
+#: The reminder by which the node has an older state migrated, so that it can index it.
+MIGRATE = "@migrate"
+
 
 class ServiceOffer(Offer):
     operation = "serve"
@@ -19,6 +22,16 @@ class ServiceOffer(Offer):
         self._contract, self._instance, self._methods, self._state = contract, instance, contract.methods, contract.state
         self.module = contract.cls.__module__
         self.arguments = {**(contract.limits or {}), "service": msgspec.json.encode(contract.describe()).decode()}
+        if contract.warm_ups:
+            self.warm_up = getattr(instance, contract.warm_ups[0])
+            self.arguments["warm_up"] = True
+        uses = {
+            "indexes": contract.indexes,
+            "schedules": contract.schedules,
+            "warm_up": contract.warm_ups,
+            "error_data": any(method.error_data for method in self._methods),
+        }
+        self.features = [feature for feature, is_used in uses.items() if is_used]
         for method in self._methods:
             owner = next(base for base in (type(instance) if instance is not None else contract.cls).__mro__ if method.attribute in vars(base))
             if "__qmesh_contract__" in vars(owner) and contract_of(owner).limits is None:
@@ -27,6 +40,18 @@ class ServiceOffer(Offer):
     def name(self, frame: _frames.Invoke) -> str:
         method = frame.method.partition("/")[0] if isinstance(frame.method, str) else self._methods[frame.method].name
         return f"{self._contract.name}/{method}"
+
+    def error_data(self, frame: _frames.Invoke, data: object) -> msgspec.Raw | None:
+        if isinstance(frame.method, str):
+            return None
+        codec = self._methods[frame.method].error_data
+        if codec is None:
+            message = f"the error has data, which the method does not declare; add @qmesh.raises({type(data).__name__})"
+            raise RejectedError("unknown", "bad_reply", message)
+        try:
+            return codec.encode(data)
+        except InvalidValueError as error:
+            raise RejectedError("unknown", "bad_reply", f"the data of the error does not fit its type: {error}") from None
 
     def prepare(self, invocation: Invocation) -> None:
         frame, connection = invocation.frame, invocation.connection
@@ -57,9 +82,14 @@ class ServiceOffer(Offer):
         return invocation.reply(_encode(method, await running))
 
     async def _remind(self, invocation: Invocation, attribute: str) -> None:
-        if self._state is None or attribute not in self._contract.reminders:
-            raise RejectedError("not_executed", "incompatible", f"this program has no reminder {attribute}")
-        await _turn(invocation, self._state, attribute, {})
+        if self._state is None or attribute not in (MIGRATE, *self._contract.reminders, *self._contract.schedules):
+            message = f"this program has no reminder {attribute}; keep a method of that name with @qmesh.reminder"
+            raise RejectedError("not_executed", "incompatible", message)
+        if attribute == MIGRATE:
+            invocation.commit = {}
+            _store(self._state, *_load(self._state, invocation.frame), invocation.commit)
+        else:
+            await _turn(invocation, self._state, attribute, {})
         invocation.reply(None, invocation.commit or None)
 
 

@@ -17,6 +17,8 @@ from ._invocation import Offer
 from ._messages import ConsumerOffer
 from ._services import ServiceOffer
 from ._settings import Setting
+from ._workflow_offer import WorkflowOffer
+from ._workflows import Workflow, definition_of
 
 # A signal that is repeated within this time counts once: wrappers such as npm forward the one that their whole group gets.
 _DUPLICATE_SECONDS = 0.5
@@ -32,7 +34,7 @@ class Node:
 
 @contextlib.asynccontextmanager
 async def serve(*served: object, flags: Sequence[str] = (), linger_ms: int | None = None, **settings: Setting) -> AsyncIterator[Node]:
-    """Serves service instances, entity classes and consumers during a block, whose end waits for their handlers.
+    """Serves service instances, entity classes, workflows and consumers during a block. It starts after their warm-ups, and its end waits for their handlers.
 
     The keyword arguments are those of `configure`. Unless the program handles SIGTERM itself, that signal ends the block and the program.
     """
@@ -60,9 +62,15 @@ async def serve(*served: object, flags: Sequence[str] = (), linger_ms: int | Non
         worker.servings += 1
         try:
             attachment = (await worker.connect()).attachment
+            for offer in offers:
+                if offer.operation == "serve":
+                    numbers.append(await worker.offer(offer))
+            # One warm-up may call the service of another.
+            await asyncio.gather(*(worker.warm_up(number) for number in numbers if worker.offers[number].warm_up))
             # Consumers come last, because their first message may need a service.
-            for offer in sorted(offers, key=lambda offer: offer.operation != "serve"):
-                numbers.append(await worker.offer(offer))
+            for offer in offers:
+                if offer.operation != "serve":
+                    numbers.append(await worker.offer(offer))
             yield Node(attachment.welcome.node, attachment.address.pid)
         finally:
             worker.servings -= 1
@@ -90,6 +98,9 @@ def run(*served: object, flags: Sequence[str] = (), linger_ms: int | None = None
 
 
 def _offers(served: Any) -> list[Offer]:
+    if isinstance(served, Workflow):
+        # Only the node of a test is pinned.
+        return [WorkflowOffer(definition_of(served), skips_time=_settings.current.is_pinned)]
     if hasattr(served, "__qmesh_consumer__"):
         return [ConsumerOffer(served)]
     is_class = isinstance(served, type)

@@ -15,6 +15,7 @@ from . import _background, _frames, _logs, _settings
 from ._attachment import LEAVE, LEAVING_SECONDS, Address, Attachment, attach
 from ._connection import Connection, logger
 from ._errors import CallError, Failure, StartError
+from ._flow_loop import FlowLoop
 from ._invocation import Offer
 from ._settings import Settings
 
@@ -79,8 +80,46 @@ class Worker:
             except Failure:
                 if connection.is_open:
                     raise
-            connection.offers.pop(number, None)
-            connection.draining.pop(number, None)
+            self._forget(connection, number)
+
+    async def warm_up(self, number: int) -> None:
+        """Repeats an offer's warm-up until it succeeds, and then lets the node send calls."""
+        offer = self.offers[number]
+        backoff = BACKOFF_SECONDS_MIN
+        while offer.warm_up is not None and not offer.is_warm:
+            try:
+                await offer.warm_up()
+                offer.is_warm = True
+            except Exception:
+                logger.exception("the warm-up %s has failed, and runs again", offer.warm_up.__qualname__)
+                backoff = min(2 * backoff, BACKOFF_SECONDS_MAX)
+                await asyncio.sleep(backoff * random.uniform(0.5, 1))
+        # Any later connection gets `ready` with the offer.
+        if (connection := self.connection) and connection.is_open and number in connection.warming:
+            connection.warming.remove(number)
+            try:
+                await _operate(connection, "ready", {"offer": number})
+            except Failure:
+                if connection.is_open:
+                    raise
+
+    async def lend(self, offer: Offer, operation: str, **arguments: Any) -> Any:
+        """Runs an operation during which the node invokes an offer, and returns its encoded value."""
+        number = next(self._numbers)
+        connection = await self.connect()
+        for feature in offer.features:
+            connection.require(feature)
+        connection.offers[number] = offer
+        try:
+            return await _operate(connection, operation, {"offer": number, **offer.arguments, **arguments})
+        finally:
+            self._forget(connection, number)
+
+    def _forget(self, connection: Connection, number: int) -> None:
+        connection.draining.pop(number, None)
+        connection.warming.discard(number)
+        if offer := connection.offers.pop(number, None):
+            self.loop.call_soon(offer.release)
 
     async def leave(self) -> None:
         """Finishes the handlers, and returns when the node has closed the connection."""
@@ -230,6 +269,8 @@ def current() -> Worker:
     loop = asyncio.get_running_loop()
     worker = _workers.get(loop)
     if worker is None:
+        if isinstance(loop, FlowLoop):
+            loop.refuse('a replay would repeat this call; write `await flow.call("name", client.method, arguments)`, or move it into a step')
         for ended in [each for each in list(_workers.values()) if each.loop.is_closed()]:
             _workers.pop(ended.loop, None)
             if ended.connection and ended.connection.is_open:
@@ -254,9 +295,15 @@ def _operate(connection: Connection, operation: str, arguments: dict[str, Any]) 
 async def _offer(connection: Connection, number: int, offer: Offer) -> None:
     if not connection.is_open:
         raise StartError("the node has stopped")
+    for feature in offer.features:
+        connection.require(feature)
     # The first invocation may arrive before the answer.
     connection.offers[number] = offer
     await _operate(connection, offer.operation, {"offer": number, **offer.arguments})
+    if offer.is_warm:
+        await _operate(connection, "ready", {"offer": number})
+    elif offer.warm_up is not None:
+        connection.warming.add(number)
 
 
 def _in_thread(function: Callable[[], T]) -> "asyncio.Future[T]":

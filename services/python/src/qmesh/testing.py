@@ -7,13 +7,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from . import _blocking, _settings, _worker
-from ._calls import operate
+from ._calls import Duration, Request, call, milliseconds, operate, packed
 from ._contract import contract_of
 from ._effects import reminder_name
 from ._settings import Setting
+from ._workflow_offer import WorkflowOffer
+from ._workflows import Workflow, definition_of
 
 __all__ = ["TemporaryNode", "qmesh_node", "temporary_node"]
 
@@ -25,8 +28,21 @@ class TemporaryNode:
     data_dir: Path
 
     async def run_reminder(self, entity: type, key: str, job: Callable[[Any], Awaitable[object]], *, suffix: str | None = None) -> None:
-        """Runs a reminder that is set, such as `Cart.expire`, now, and waits for its commit."""
-        await operate("run_reminder", service=contract_of(entity).name, key=key, name=reminder_name(job, suffix))
+        """Runs a reminder that is set, such as `Cart.expire`, or a schedule's method now, and waits for its commit."""
+        name = job.__name__ if hasattr(job, "__qmesh_schedule__") and suffix is None else reminder_name(job, suffix)
+        await operate("run_reminder", service=contract_of(entity).name, key=key, name=name)
+
+    async def skip_time(self, duration: Duration) -> None:
+        """Lets this time pass for the runs of this node's workflows, and returns when they wait again."""
+        await call(Request("", "skip_time", None, packed({"ms": milliseconds(duration)}), feature="workflows"))
+
+    async def replay_runs(self, workflow: Workflow[Any, Any], exported: str) -> int:
+        """Replays the text of `qmesh workflow export` without running a step or a call, and returns the number of runs.
+
+        If the function departs from a journal, this raises a `ServiceError` that names the operation.
+        """
+        offer = WorkflowOffer(definition_of(workflow), skips_time=False)
+        return msgspec.msgpack.decode(await _worker.current().lend(offer, "replay_runs", exported=exported), type=int)
 
 
 @contextlib.contextmanager
