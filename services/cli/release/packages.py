@@ -94,6 +94,7 @@ def wheel(contents: Contents, work: Path) -> Path:
     source = work / "python"
     shutil.copytree(PYTHON / "src", source / "src", ignore=shutil.ignore_patterns("__pycache__", "bin"))
     shutil.copy(PYTHON / "pyproject.toml", source)
+    shutil.copy(PYTHON / "README.md", source)
     # The backend finds licence files by their names.
     for name, text in contents.licences.items():
         write(source / name, text)
@@ -144,6 +145,7 @@ def npm_library(texts: dict[str, str], work: Path) -> Path:
     manifest = json.loads((NODE / "package.json").read_bytes())
     for name in manifest["files"]:
         shutil.copytree(NODE / name, package / name)
+    shutil.copy(NODE / "README.md", package)
     for name, text in texts.items():
         write(package / name, text)
     write(package / "package.json", json.dumps(manifest | {"files": [*manifest["files"], *texts]}, indent=2) + "\n")

@@ -4,8 +4,10 @@ import { Buffer } from "node:buffer";
 
 import type { Definition } from "./entity.js";
 import { Fault } from "./invocation.js";
-import { validate } from "./schema.js";
-import { encode, type Encoded } from "./writer.js";
+import { migrate } from "./migration.js";
+import { andThen, validate } from "./schema.js";
+import { checkReload, validateReceived, validateWhole } from "./stability.js";
+import { encode, type Encoded, EncodeError } from "./writer.js";
 
 type Class = new (state: any) => { state: unknown };
 
@@ -30,14 +32,17 @@ export class Turn {
     if (!this.writes) return undefined;
     this.writes = false;
     if (this.isDeleted) return this.#commit(undefined);
-    const state = validate(this.definition.schema, this.entity.state, unwritable);
-    return state instanceof Promise ? state.then((valid) => this.#commit(encode(valid))) : this.#commit(encode(state));
+    const { schema } = this.definition;
+    return andThen(validateWhole(schema, this.entity.state, unwritable), (state) => {
+      const encoded = encodeState(state);
+      if (this.stored && Buffer.compare(encoded.bytes, this.stored.bytes) === 0) return this.#commit(undefined);
+      return andThen(checkReload(schema, state, unwritable), () => this.#commit(encoded));
+    });
   }
 
   #commit(state: Encoded | undefined): object {
-    const isUnchanged = state && this.stored && Buffer.compare(state.bytes, this.stored.bytes) === 0;
     return {
-      state: isUnchanged ? undefined : state,
+      state,
       reminders: this.reminders && [...this.reminders],
       outbox: this.outbox,
       delete: this.isDeleted || undefined,
@@ -58,18 +63,15 @@ export async function turnsOf(name: string, Class: Class, definition: Definition
       const unchanged = !stored ? empty : writes && stored[0] === version ? encode(state) : undefined;
       return new Turn(definition, new Class(state), writes, unchanged);
     };
-    const state = validate(schema, stored ? migrate(definition, stored[0], stored[1]) : initial(), unreadable);
-    return state instanceof Promise ? state.then(begin) : begin(state);
+    if (stored && stored[0] !== version) return andThen(migrate(definition, ...stored), begin);
+    return andThen(stored ? validateReceived(schema, stored[1], unreadable) : validate(schema, initial(), unreadable), begin);
   };
 }
 
-function migrate({ version, migrations }: Definition, from: number, state: unknown): unknown {
-  if (from === version) return state;
-  const migration = migrations?.[from];
-  if (!migration) throw unreadable(`it has version ${from}, and this worker has no migration to version ${version}`);
+function encodeState(state: unknown): Encoded {
   try {
-    return migration(state as never);
-  } catch (cause) {
-    throw new Fault("not_executed", "incompatible", `the migration from version ${from} failed`, { cause });
+    return encode(state);
+  } catch (error) {
+    throw error instanceof EncodeError ? unwritable(error.message) : error;
   }
 }

@@ -10,6 +10,7 @@ from typing import Any, NotRequired, TypedDict, get_args, get_origin
 import msgspec
 
 from ._analysis import Analysis, docs_of, hints_of, signature_of
+from ._checked import ArgumentsCodec, CheckedCodec, StateCodec, UploadCodec
 from ._codec import UNTYPED, Codec
 from ._errors import DefinitionError, InvalidValueError
 from ._hints import wire_name
@@ -20,17 +21,14 @@ _LIBRARIES = ("builtins", "typing", "abc", "pydantic", "msgspec")
 
 
 class Method:
-    """A method with its resolved hints."""
+    """A method with its resolved hints. Unless it is only declared, the same models write and read its values."""
 
-    def __init__(self, cls: type, attribute: str, analysis: Analysis) -> None:
+    def __init__(self, cls: type, attribute: str, analysis: Analysis, *, is_implemented: bool) -> None:
         function, where = getattr(cls, attribute), f"{cls.__name__}.{attribute}"
         self.attribute, self.where, self.function = attribute, where, function
         self.name: str = mark(cls, attribute, "name") or attribute
         self.reads, self.idempotent, self.one_way = (bool(mark(cls, attribute, each)) for each in ("reads", "idempotent", "one_way"))
         hints, parameters = hints_of(function, cls), list(inspect.signature(function).parameters.values())[1:]
-
-        def codec(hint: Any, what: str) -> Codec:
-            return Codec(hint, analysis.shape(hint, f"{where}, {what}"))
 
         self.upload: Codec | None = None
         self.upload_parameter = ""
@@ -42,24 +40,30 @@ class Method:
                 shape = analysis.shape(hint, f"{where}, parameter {name}")
                 self.record.fields.append(Field(name, wire_name(name, hint), shape, default is NO_DEFAULT, default))
             elif self.upload is None:
-                self.upload, self.upload_parameter = codec(item, f"parameter {name}"), name
+                self.upload, self.upload_parameter = UploadCodec(item, analysis.shape(item, f"{where}, parameter {name}")), name
             else:
                 raise DefinitionError(f"{where} takes two streams; use one stream of a union")
-        self._renamed = {each.attribute: each.name for each in self.record.fields if each.attribute != each.name}
-        self.record.is_foreign = bool(self._renamed)
+        self.record.is_foreign = any(each.attribute != each.name for each in self.record.fields)
         members = {each.attribute: hints[each.attribute] if each.is_required else NotRequired[hints[each.attribute]] for each in self.record.fields}
         typed_dict: Any = TypedDict
-        self.arguments = Codec(typed_dict("Arguments", members), self.record)
+        self.arguments = ArgumentsCodec(typed_dict("Arguments", members), self.record, is_sparse=is_implemented)
 
         item = _item_of(hints["return"])
         self.download = item is not None
-        self.answer = codec(hints["return"] if item is None else item, "result")
+        result = hints["return"] if item is None else item
+        self.answer = CheckedCodec(result, Analysis(is_trusted=is_implemented).shape(result, f"{where}, result"), is_whole=False)
         if self.download == inspect.iscoroutinefunction(inspect.unwrap(function)):
             remedy = "`yield` its items, or make it a plain `def` that returns the iterator" if self.download else "make it `async def`"
             remedy = "annotate it with `-> AsyncIterator[Item]`" if inspect.isasyncgenfunction(function) else remedy
             raise DefinitionError(f"{where} does not fit its return type; {remedy}")
         if self.one_way and (hints["return"] is not types.NoneType or self.upload):
             raise DefinitionError(f"{where} is one-way, so it must return None and take no stream")
+
+        self.error_data: Codec | None = None
+        if (data := mark(cls, attribute, "raises")) is not None:
+            if self.one_way or self.download:
+                raise DefinitionError(f"{where} is one-way or returns a stream, so its errors carry no data; remove @qmesh.raises")
+            self.error_data = CheckedCodec(data, Analysis(is_trusted=is_implemented).shape(data, f"{where}, error data"), is_whole=False)
 
         self._positional = [each.name for each in parameters if each.kind is not each.KEYWORD_ONLY]
         self._names = frozenset(each.name for each in parameters)
@@ -75,8 +79,6 @@ class Method:
                 raise TypeError(f"{self.where}: {error}") from None
             raise TypeError(f"{self.where}: missing the stream {self.upload_parameter!r}")
         upload = values.pop(self.upload_parameter) if self.upload else None
-        if self._renamed:
-            values = {self._renamed.get(name, name): value for name, value in values.items()}
         return self.arguments.encode(values), upload
 
     def describe(self, definitions: Definitions) -> Schema:
@@ -93,6 +95,7 @@ class Method:
             "one_way": self.one_way,
             "idempotent": self.idempotent,
             "reads": self.reads,
+            **({"error_data": self.error_data.shape.schema(definitions)} if self.error_data else {}),
         }
 
 
@@ -101,10 +104,11 @@ class State:
 
     def __init__(self, cls: type, version: int, migrations: Mapping[int, Callable[[Any], Any]]) -> None:
         self.cls, self.version = cls, version
-        self.codec = Codec(cls, Analysis().shape(cls, cls.__name__))
+        self.codec = StateCodec(cls)
         self.migrations = {old: (_input_of(migrate), migrate) for old, migrate in migrations.items()}
         try:
-            self.codec.decode(self.codec.encode(cls()))
+            #: A new entity is stored if it differs from this one, as it does with a default such as `uuid4`.
+            self.initial = self.codec.encode_new(cls())
         except (TypeError, ValueError) as error:
             raise DefinitionError(f"a new entity is `{cls.__name__}()`, so give each field a default of its type: {error}") from None
 
@@ -112,7 +116,8 @@ class State:
         if version == self.version:
             return self.codec.decode(raw)
         if version not in self.migrations:
-            raise InvalidValueError(f"it has version {version}, and this program has version {self.version} and no migration for it")
+            remedy = f"add `migrations={{{version}: function}}` to @qmesh.entity" if version < self.version else "deploy the newer program again"
+            raise InvalidValueError(f"it has version {version}, and this program has version {self.version} and no migration for it; {remedy}")
         codec, migrate = self.migrations[version]
         migrated = migrate(codec.decode(raw))
         if not isinstance(migrated, self.cls):
@@ -124,7 +129,14 @@ class Contract:
     """What a decorator knows of its class. Hints are resolved at first use, because they may name later classes."""
 
     def __init__(
-        self, cls: type, name: str, *, limits: Mapping[str, Any] | None, version: int | None = None, migrations: Mapping[int, Any] | None = None
+        self,
+        cls: type,
+        name: str,
+        *,
+        limits: Mapping[str, Any] | None,
+        version: int | None = None,
+        migrations: Mapping[int, Any] | None = None,
+        indexes: Mapping[str, str] | None = None,
     ) -> None:
         self.cls, self.name = cls, name
         #: Arguments of the operation `serve`. None for a contract without an implementation.
@@ -132,10 +144,20 @@ class Contract:
         #: None for a service without entities.
         self.version = version
         self._migrations = migrations or {}
+        self.indexes = indexes or {}
         functions = _functions(cls)
+        self.schedules = {each: times for each in functions if (times := mark(cls, each, "schedule"))}
+        self.warm_ups = [each for each in functions if mark(cls, each, "warm_up")]
         self.reminders = [each for each in functions if mark(cls, each, "reminder")]
         self.consumers = [each for each in functions if hasattr(getattr(cls, each), "__qmesh_consumer__")]
-        self._attributes = [each for each in functions if not each.startswith("_") and each not in (*self.reminders, *self.consumers)]
+        jobs = {*self.reminders, *self.schedules, *self.warm_ups, *self.consumers}
+        self._attributes = [each for each in functions if not each.startswith("_") and each not in jobs]
+        if self.schedules and version is None:
+            raise DefinitionError(f"{cls.__name__}.{min(self.schedules)} has a schedule, which needs @qmesh.entity")
+        if both := self.schedules.keys() & self.reminders:
+            raise DefinitionError(f"{cls.__name__}.{min(both)} is a reminder and has a schedule; give each its own method")
+        if self.warm_ups and (version is not None or len(self.warm_ups) > 1):
+            raise DefinitionError(f"{cls.__name__}.{self.warm_ups[-1]}: a service has at most one warm-up, and an entity has none")
         if self.reminders and version is None:
             raise DefinitionError(f"{cls.__name__}.{self.reminders[0]} is a reminder, which needs @qmesh.entity")
         if self.consumers and version is not None:
@@ -146,7 +168,7 @@ class Contract:
     @functools.cached_property
     def methods(self) -> list[Method]:
         analysis = Analysis()
-        methods = [Method(self.cls, attribute, analysis) for attribute in self._attributes]
+        methods = [Method(self.cls, attribute, analysis, is_implemented=self.limits is not None) for attribute in self._attributes]
         for method in methods:
             if self.version is not None and method.download and not method.reads:
                 raise DefinitionError(f"{method.where} returns a stream, which an entity can only do without changes; mark it with @qmesh.reads")
@@ -159,10 +181,14 @@ class Contract:
     def describe(self) -> Schema:
         definitions = Definitions()
         methods = [method.describe(definitions) for method in self.methods]
-        entity = None
+        entity: Schema | None = None
         if self.state:
             schema = self.state.codec.shape.schema(definitions)
             entity = {"schema": schema, "version": self.version, "migrates": sorted(self._migrations), "reminders": self.reminders}
+            if self.indexes:
+                entity["indexes"] = [{"name": name, "path": path.split(".")} for name, path in self.indexes.items()]
+            if self.schedules:
+                entity["schedules"] = [{"name": name, **times} for name, times in self.schedules.items()]
         return {"name": self.name, "docs": docs_of(self.cls), "methods": methods, "definitions": definitions.schemas, "entity": entity}
 
 
@@ -209,4 +235,4 @@ def _item_of(hint: Any) -> Any:
 def _input_of(migrate: Callable[[Any], Any]) -> Codec:
     parameter = next(iter(inspect.signature(migrate).parameters))
     hint = hints_of(migrate).get(parameter)
-    return UNTYPED if hint is None else Codec(hint, Analysis().shape(hint, migrate.__qualname__))
+    return UNTYPED if hint is None else Codec(hint, Analysis(is_trusted=True).shape(hint, migrate.__qualname__))

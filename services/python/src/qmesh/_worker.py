@@ -11,11 +11,13 @@ import threading
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from . import _frames, _logs, _settings
-from ._attachment import LEAVE, LEAVING_SECONDS, Attachment, attach
+from . import _background, _frames, _logs, _settings
+from ._attachment import LEAVE, LEAVING_SECONDS, Address, Attachment, attach
 from ._connection import Connection, logger
 from ._errors import CallError, Failure, StartError
+from ._flow_loop import FlowLoop
 from ._invocation import Offer
+from ._settings import Settings
 
 T = TypeVar("T")
 BACKOFF_SECONDS_MIN, BACKOFF_SECONDS_MAX = 0.05, 5.0
@@ -78,8 +80,46 @@ class Worker:
             except Failure:
                 if connection.is_open:
                     raise
-            connection.offers.pop(number, None)
-            connection.draining.pop(number, None)
+            self._forget(connection, number)
+
+    async def warm_up(self, number: int) -> None:
+        """Repeats an offer's warm-up until it succeeds, and then lets the node send calls."""
+        offer = self.offers[number]
+        backoff = BACKOFF_SECONDS_MIN
+        while offer.warm_up is not None and not offer.is_warm:
+            try:
+                await offer.warm_up()
+                offer.is_warm = True
+            except Exception:
+                logger.exception("the warm-up %s has failed, and runs again", offer.warm_up.__qualname__)
+                backoff = min(2 * backoff, BACKOFF_SECONDS_MAX)
+                await asyncio.sleep(backoff * random.uniform(0.5, 1))
+        # Any later connection gets `ready` with the offer.
+        if (connection := self.connection) and connection.is_open and number in connection.warming:
+            connection.warming.remove(number)
+            try:
+                await _operate(connection, "ready", {"offer": number})
+            except Failure:
+                if connection.is_open:
+                    raise
+
+    async def lend(self, offer: Offer, operation: str, **arguments: Any) -> Any:
+        """Runs an operation during which the node invokes an offer, and returns its encoded value."""
+        number = next(self._numbers)
+        connection = await self.connect()
+        for feature in offer.features:
+            connection.require(feature)
+        connection.offers[number] = offer
+        try:
+            return await _operate(connection, operation, {"offer": number, **offer.arguments, **arguments})
+        finally:
+            self._forget(connection, number)
+
+    def _forget(self, connection: Connection, number: int) -> None:
+        connection.draining.pop(number, None)
+        connection.warming.discard(number)
+        if offer := connection.offers.pop(number, None):
+            self.loop.call_soon(offer.release)
 
     async def leave(self) -> None:
         """Finishes the handlers, and returns when the node has closed the connection."""
@@ -141,7 +181,8 @@ class Worker:
             logger.warning("the node has stopped; attaching again")
 
     async def _attach(self) -> Attachment:
-        attaching = _in_thread(lambda: attach(self.settings))
+        address = await anchor.hold() if self._needs_anchor() else None
+        attaching = _in_thread(lambda: attach(self.settings, address))
         try:
             return await asyncio.shield(attaching)
         except asyncio.CancelledError:
@@ -151,6 +192,16 @@ class Worker:
                 with attaching.result().socket:
                     await _in_thread(attaching.result().leave)
             raise
+
+    def _needs_anchor(self) -> bool:
+        is_beside_program = self.loop is not _background.loop and threading.current_thread() is not threading.main_thread()
+        return is_beside_program and self.settings.role == "caller" and not self.settings.is_pinned
+
+    async def stop(self) -> None:
+        """Leaves as at the end of the event loop, even while it is still attaching."""
+        if self._keeper is not None:
+            self._keeper.cancel()
+            await asyncio.wait([self._keeper])
 
     def _wake(self, result: Connection | StartError) -> None:
         waiting, self._waiting = self._waiting, []
@@ -175,11 +226,51 @@ class Worker:
             connection.attachment.sever()
 
 
+class Anchor:
+    """An idle worker that keeps the node running between short-lived event loops.
+
+    Under WSGI, Django and Flask run each async view in a new loop, beside the main thread.
+    """
+
+    def __init__(self) -> None:
+        self._worker: Worker | None = None
+        #: All that selects and configures the worker's node.
+        self._origin: tuple[Settings, dict[str, str], str] | None = None
+
+    async def hold(self) -> Address:
+        """Keeps the node of the current settings running, and returns its address."""
+        return await asyncio.wrap_future(_background.submit(self._hold()))
+
+    async def release(self) -> None:
+        if self._worker is not None:
+            await asyncio.wrap_future(_background.submit(self._release()))
+
+    async def _hold(self) -> Address:
+        variables = {name: value for name, value in _settings.current.environment().items() if name.startswith("QMESH_")}
+        origin = _settings.current, variables, os.getcwd()
+        if origin != self._origin:
+            self._origin = origin
+            await self._release()
+        if self._worker is None:
+            self._worker = Worker(asyncio.get_running_loop())
+        return (await self._worker.connect()).attachment.address
+
+    async def _release(self) -> None:
+        worker, self._worker = self._worker, None
+        if worker is not None:
+            await worker.stop()
+
+
+anchor = Anchor()
+
+
 def current() -> Worker:
     """The worker of the running event loop."""
     loop = asyncio.get_running_loop()
     worker = _workers.get(loop)
     if worker is None:
+        if isinstance(loop, FlowLoop):
+            loop.refuse('a replay would repeat this call; write `await flow.call("name", client.method, arguments)`, or move it into a step')
         for ended in [each for each in list(_workers.values()) if each.loop.is_closed()]:
             _workers.pop(ended.loop, None)
             if ended.connection and ended.connection.is_open:
@@ -204,9 +295,15 @@ def _operate(connection: Connection, operation: str, arguments: dict[str, Any]) 
 async def _offer(connection: Connection, number: int, offer: Offer) -> None:
     if not connection.is_open:
         raise StartError("the node has stopped")
+    for feature in offer.features:
+        connection.require(feature)
     # The first invocation may arrive before the answer.
     connection.offers[number] = offer
     await _operate(connection, offer.operation, {"offer": number, **offer.arguments})
+    if offer.is_warm:
+        await _operate(connection, "ready", {"offer": number})
+    elif offer.warm_up is not None:
+        connection.warming.add(number)
 
 
 def _in_thread(function: Callable[[], T]) -> "asyncio.Future[T]":
@@ -234,6 +331,9 @@ def abandon_all(*, keep: asyncio.AbstractEventLoop | None = None) -> None:
 
 
 def _after_fork() -> None:
+    global anchor
+    _inherited.append(anchor)
+    anchor = Anchor()
     for worker in _workers.values():
         _inherited.append(worker)
         if worker.connection:
