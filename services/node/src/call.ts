@@ -2,12 +2,14 @@
 
 import { AsyncResource } from "node:async_hooks";
 
-import { type CallError, codeName, Failure, marked, messageOf, type Outcome, ServiceError, StreamError } from "./errors.js";
+import { serviceError } from "./error-data.js";
+import { type CallError, codeName, Failure, marked, messageOf, type Outcome, StreamError } from "./errors.js";
+import type { Feature } from "./features.js";
 import { Invocation } from "./invocation.js";
 import { camelCase } from "./names.js";
 import { type CallOptions, wireOptions } from "./options.js";
 import { CALL, CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, OPEN_CALLS_MAX, REPLY } from "./protocol.js";
-import { type Schema, validate } from "./schema.js";
+import { andThen, type Schema, validate } from "./schema.js";
 import type { Scope } from "./scope.js";
 import type { Session } from "./session.js";
 import { Inbound, type Items, Outbound } from "./streams.js";
@@ -25,6 +27,10 @@ export interface Target {
   /** Whether to drop the result. */
   readonly isVoid?: boolean;
   readonly oneWay?: boolean;
+  /** The schema of the data of the method's errors. */
+  readonly errorData?: Schema;
+  /** What the node must have for this call. */
+  readonly features?: readonly Feature[];
 }
 
 const badReply = (issues: string) => new Failure("unknown", "badReply", "INTERNAL", `the result is invalid: ${issues}`);
@@ -87,6 +93,7 @@ export class Call {
     const { options, target } = this;
     const parent = scope instanceof Invocation && !scope.isAnswered ? scope : undefined;
     try {
+      scope?.admitCall?.();
       if (typeof this.args !== "object" || this.args === null || Array.isArray(this.args)) {
         throw new TypeError("the arguments must be an object with a field for each parameter");
       }
@@ -122,6 +129,8 @@ export class Call {
   /** Writes the first frame, once the session is attached. */
   transmit(): void {
     const session = this.#session!;
+    const lack = this.target.features && session.lack(this.target.features);
+    if (lack) return this.fail(lack);
     if (this.#waiting) {
       clearTimeout(this.#waiting.timer);
       this.#wire!.timeout_ms = Math.max(0, Math.ceil(this.#waiting.deadline - performance.now()));
@@ -143,7 +152,7 @@ export class Call {
       case REPLY:
         return this.target.download === true || frame[4] === true ? this.#open() : this.#succeed(frame[2]);
       case ERROR:
-        return this.#failWithAnswer(marked(new ServiceError(codeName(frame[2]), frame[3], frame[4] ?? undefined), frame[6]));
+        return this.#failWithError(frame);
       case FAILURE: {
         const cancellation = frame[3] === "cancelled" ? this.#cancellation : undefined;
         const more = { retryAfter: frame[6] == null ? undefined : Number(frame[6]), ...(cancellation && { cause: cancellation.cause }) };
@@ -176,6 +185,11 @@ export class Call {
     this.#reject(error);
     this.#download?.end(error);
     this.#end();
+  }
+
+  #failWithError([, , code, message, value, , isInternal]: Frame): void {
+    const error = serviceError(code, message, value, this.target.errorData);
+    void andThen(error, (checked) => this.#failWithAnswer(marked(checked, isInternal)));
   }
 
   #failWithAnswer(error: CallError): void {

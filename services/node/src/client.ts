@@ -48,8 +48,13 @@ export function client(contract: Contract | string, options?: CallOptions): obje
   return stubs;
 }
 
-export function bindingOf(method: unknown): Binding | undefined {
-  return (method as Stub | undefined)?.[BINDING];
+/** Returns what a client's method calls, for a call that the node stores and makes later. `example` shows the right use. */
+export function storableBinding(method: unknown, example: string): Binding {
+  const binding = (method as Stub | undefined)?.[BINDING];
+  if (!binding || binding.target.download === true || binding.target.oneWay) {
+    throw new TypeError(`pass a client's method that answers and has no streams, as in ${example}`);
+  }
+  return binding;
 }
 
 /** Adds a call's options to its client's. */
@@ -63,9 +68,17 @@ export function merge(defaults: CallOptions | undefined, options: CallOptions | 
 function targetsOf(contract: Contract): [string, Target][] {
   let found = targets.get(contract);
   if (!found) {
-    found = Object.entries(contract.methods).map(([name, { output, download, oneWay }]) => [
+    found = Object.entries(contract.methods).map(([name, { output, download, oneWay, errorData }]) => [
       name,
-      { service: contract.name, method: snakeCase(name), download: Boolean(download), schema: output ?? download, isVoid: !output, oneWay: Boolean(oneWay) },
+      {
+        service: contract.name,
+        method: snakeCase(name),
+        download: Boolean(download),
+        schema: output ?? download,
+        isVoid: !output,
+        oneWay: Boolean(oneWay),
+        errorData,
+      },
     ]);
     targets.set(contract, found);
   }

@@ -24,6 +24,8 @@ export interface Listener {
 export class Connection {
   /** Resolves after `WELCOME`, or with the cause if the connection closes first. Rejects if the host refuses. */
   readonly opened: Promise<Error | undefined>;
+  /** What the node has beyond the first version of the protocol. */
+  features: readonly string[] = [];
   readonly #socket: Socket;
   readonly #writer = new Writer();
   readonly #reader: Reader;
@@ -43,6 +45,7 @@ export class Connection {
       isWelcome = true;
       this.#reader.frameBytesMax = Number(frame[1].frame_bytes_max);
       this.#takesLogs = frame[1].logs === true;
+      this.features = frame[1].features ?? [];
       listener.welcome(this);
       settle(undefined);
     });

@@ -14,6 +14,8 @@ export interface Method {
   readonly output?: Schema;
   /** An item of the stream that the method returns, in place of a result. */
   readonly download?: Schema;
+  /** The `data` that a `StatusError` of the method may have. */
+  readonly errorData?: Schema;
   /** The method changes nothing. An entity runs such methods concurrently, and GraphQL makes them queries. */
   readonly reads?: boolean;
   /** A call that may already have run can be retried. */
@@ -62,7 +64,7 @@ export type Implementation<C extends Contract> = { [K in keyof C["methods"]]: Ha
 /** The arguments that a handler gets: `add({ sku }: Arguments<typeof Cart, "add">)`. */
 export type Arguments<C extends Contract, K extends keyof C["methods"]> = Received<C["methods"][K]>;
 
-const SCHEMAS = ["input", "upload", "output", "download"] as const;
+const SCHEMAS = ["input", "upload", "output", "download", "errorData"] as const;
 const KEYS: readonly string[] = [...SCHEMAS, "docs", "reads", "idempotent", "oneWay"];
 
 /** Declares a service's name, such as `shop.Cart`, and its methods. The mesh spells their names in snake case. */
@@ -85,5 +87,6 @@ function faultOf(name: string, method: Method): string | undefined {
   if (invalid) return `${invalid} must implement Standard Schema and Standard JSON Schema, as zod does since 4.2`;
   if (method.output && method.download) return "a method has either output or download";
   if (method.oneWay && (method.output || method.download || method.upload)) return "a one-way method has no result and no stream";
+  if (method.errorData && (method.oneWay || method.download)) return "the errors of a one-way method or of a stream have no data: remove errorData";
   return undefined;
 }

@@ -2,7 +2,7 @@
 
 import type { Contract, Method } from "./contract.js";
 import { Definitions, type JsonSchema } from "./definitions.js";
-import type { Definition } from "./entity.js";
+import type { Definition, Schedule } from "./entity.js";
 import { messageOf } from "./errors.js";
 import { pascalCase, snakeCase } from "./names.js";
 
@@ -30,6 +30,7 @@ function describeMethod(name: string, method: Method, definitions: Definitions):
     parameters: method.input ? parameters(definitions.resolve(definitions.add(method.input, "input", `${hint}Input`))) : [],
     upload: method.upload ? definitions.add(method.upload, "input", `${hint}Item`) : null,
     answer: answer ? definitions.add(answer, "output", `${hint}Output`) : { type: "null" },
+    error_data: method.errorData && definitions.add(method.errorData, "output", `${hint}ErrorData`),
     download: Boolean(method.download),
     one_way: Boolean(method.oneWay),
     idempotent: Boolean(method.idempotent),
@@ -42,7 +43,8 @@ function parameters({ type, properties, required = [] }: JsonSchema): object[] {
   return Object.entries(properties).map(([name, schema]) => ({ name, schema, optional: !required.includes(name) }));
 }
 
-function describeEntity({ schema, version, migrations = {}, reminders = [] }: Definition, definitions: Definitions): object {
+function describeEntity(entity: Definition, definitions: Definitions): object {
+  const { schema, version, migrations = {}, reminders = [], indexes, schedules } = entity;
   // The state is validated again when it is read, so this rejects a transform.
   new Definitions().add(schema, "output", "State");
   return {
@@ -50,10 +52,17 @@ function describeEntity({ schema, version, migrations = {}, reminders = [] }: De
     version,
     migrates: Object.keys(migrations).map(Number),
     reminders: reminders.map(snakeCase),
+    indexes: indexes && Object.entries(indexes).map(([name, path]) => ({ name, path: path.split(".") })),
+    schedules: schedules && Object.entries(schedules).map(([name, times]) => describeSchedule(snakeCase(name), times!)),
   };
 }
 
-function explained<T>(subject: string, run: () => T): T {
+export function describeSchedule(name: string, { cron, zone = "UTC" }: Schedule): object {
+  return { name, cron, zone };
+}
+
+/** Puts `subject` before the message of any error. */
+export function explained<T>(subject: string, run: () => T): T {
   try {
     return run();
   } catch (cause) {

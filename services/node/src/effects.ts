@@ -1,9 +1,10 @@
 // What an entity commits together with its state.
 
-import { bindingOf, merge } from "./client.js";
+import { merge, storableBinding } from "./client.js";
 import { Invocation } from "./invocation.js";
+import { type Payload, type SendOptions, wireMessage } from "./messages.js";
 import { snakeCase } from "./names.js";
-import { type CallOptions, milliseconds, wireOptions } from "./options.js";
+import { type CallOptions, checkKeys, milliseconds, wireOptions } from "./options.js";
 import { scopes } from "./scope.js";
 import type { Turn } from "./turn.js";
 import { encode } from "./writer.js";
@@ -22,13 +23,19 @@ export function afterCommit<A>(
   ...[args, options]: undefined extends A ? [args?: NoInfer<A>, options?: OutboxOptions] : [args: NoInfer<A>, options?: OutboxOptions]
 ): void {
   const turn = writingTurn("afterCommit");
-  const binding = bindingOf(method);
-  if (!binding || binding.target.download === true || binding.target.oneWay) {
-    throw new TypeError("pass a client's method that answers and has no streams, as in afterCommit(client(Stock).reserve, { count: 1 })");
-  }
+  const binding = storableBinding(method, "afterCommit(client(Stock).reserve, { count: 1 })");
   const { untilOk = false, ...rest } = options ?? {};
   const { service, method: name } = binding.target;
   (turn.outbox ??= []).push(encode([service, name, wireOptions(merge(binding.defaults, rest)), encode(args ?? {}), Boolean(untilOk)]));
+}
+
+/** Sends a message to a mailbox once this turn has committed, also after a crash. A turn that fails sends nothing. */
+export function sendAfterCommit(mailbox: string, payload: Payload, options: Omit<SendOptions, "signal" | "timeout"> = {}): void {
+  const turn = writingTurn("sendAfterCommit");
+  const lack = (scopes.getStore() as Invocation).session.lack(["commit_messages"]);
+  if (lack) throw lack;
+  checkKeys(options, ["id", "key", "delay", "ttl", "contentType", "headers"]);
+  (turn.messages ??= []).push(encode(wireMessage(mailbox, payload, options)));
 }
 
 /** Runs a reminder after `delay` milliseconds, or at a date. This replaces a reminder of the same name. */

@@ -18,16 +18,29 @@ export type Reason =
   | "panicked" | "unavailable" | "unknownService" | "unknownMethod" | "incompatible" | "unknownCodec" | "badArguments"
   | "badReply" | "tooLarge" | "refused" | "protocol" | "tooManyHops" | (string & {});
 
-/** A declared error. The caller gets its code and message, and an entity commits its changes. */
-export class StatusError extends Error {
+export interface StatusErrorOptions<D> extends ErrorOptions {
+  /** Details for the caller, which the method's `errorData` describes. */
+  data?: D;
+}
+
+/** Kept beside the errors, because a subclass may have a field `data` that is not meant for callers. */
+const errorData = new WeakMap<Error, unknown>();
+
+/** A declared error. The caller gets its code, message and data, and an entity commits its changes. */
+export class StatusError<D = unknown> extends Error {
   override name = "StatusError";
   readonly code: Code;
 
-  constructor(code: Code, message: string, options?: ErrorOptions) {
+  constructor(code: Code, message: string, options?: StatusErrorOptions<D>) {
     super(message, options);
     if (!CODES.includes(code)) throw new TypeError(`${code} is no status code: use one of ${CODES.join(", ")}`);
     this.code = code;
+    if (options?.data !== undefined) errorData.set(this, options.data);
   }
+}
+
+export function dataOf(error: StatusError): unknown {
+  return errorData.get(error);
 }
 
 /** Any error of a call. A handler that does not catch it fails with the same code, and commits nothing. */
@@ -48,6 +61,8 @@ export abstract class CallError<E = unknown> extends Error {
 export class ServiceError<E = unknown> extends CallError<E> {
   override name = "ServiceError";
   readonly outcome = "answered";
+  /** The error's data, if it has any. `hasErrorData` gives it a type. */
+  declare readonly data?: unknown;
 }
 
 /** A stream was aborted, by its sender or by a failure. */

@@ -1,9 +1,25 @@
-// Describes what a handler has thrown, for the node's logs and traces.
+// Reports what a handler has thrown, to standard error and to the node's logs and traces.
+
+import { LOG } from "./protocol.js";
+import type { Trace } from "./scope.js";
+import type { Session } from "./session.js";
 
 /** Maximum characters of each text. The node keeps as many bytes. */
 const TEXT_LENGTH_MAX = 4096;
 /** Maximum causes in a stack trace. They may form a cycle. */
 const CAUSES_MAX = 4;
+
+/** Where an exception was thrown. `id` is that of the `INVOKE`, or 0. */
+export interface Source extends Partial<Trace> {
+  readonly session: Session;
+  readonly id: number;
+}
+
+export function logException(source: Source, level: "error" | "warn", message: string, thrown: unknown): void {
+  console[level](`qmesh: ${message}:`, thrown);
+  const trace = [source.traceparent ?? null, source.tracestate ?? null];
+  source.session.sendRecord([LOG, source.id, level, "qmesh", message, describeException(thrown), ...trace]);
+}
 
 /** Returns the type, the message and the stack trace. Other properties are left out, because they often hold requests. */
 export function describeException(thrown: unknown): [string, string, string] {

@@ -1,9 +1,10 @@
 // One run of a handler: its context, its streams, and its answer.
 
 import type { Context } from "./context.js";
-import { CallError, codeName, codeNumber, Failure, isInternal, marked, StatusError, StreamError } from "./errors.js";
-import { describeException } from "./exceptions.js";
-import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, LOG, REPLY } from "./protocol.js";
+import { CallError, codeName, codeNumber, dataOf, Failure, isInternal, marked, StatusError, StreamError } from "./errors.js";
+import { logException } from "./exceptions.js";
+import type { Feature } from "./features.js";
+import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, REPLY } from "./protocol.js";
 import type { Schema } from "./schema.js";
 import { Scope, scopes } from "./scope.js";
 import type { Session } from "./session.js";
@@ -17,15 +18,21 @@ import { EncodeError } from "./writer.js";
 const MESSAGE_LENGTH_MAX = 4096;
 const NO_METADATA = Object.freeze({});
 
-/** A service, a consumer or a subscriber. */
+/** A service, a workflow, a consumer or a subscriber. */
 export interface Offer {
   /** The name in logs and spans. */
   readonly name: string;
   /** The operation of the host that makes the offer, and its arguments. */
   readonly operation: string;
   readonly terms: object;
+  /** What the node must have for this offer. */
+  readonly features?: readonly Feature[];
+  /** Runs whenever a node has accepted the offer under this number. */
+  readonly accepted?: (session: Session, id: number) => void;
+  /** Returns true if it answers an `INVOKE` itself, without a handler. */
+  readonly intercept?: (session: Session, id: number, frame: Frame) => boolean;
   /** Selects by the index of a method, or by the name of a reminder. */
-  handler(method: number | string): Handler | undefined;
+  handler(method: number | string, args: any, invocation: Invocation): Handler | undefined;
   /** Loads an entity's state. */
   readonly begin?: (state: [number, unknown] | null, writes: boolean) => Turn | Promise<Turn>;
 }
@@ -36,7 +43,10 @@ export interface Handler {
   readonly upload?: Schema;
   readonly output?: Schema;
   readonly download?: Schema;
+  readonly errorData?: Schema;
   readonly reads?: boolean;
+  /** Whether `run` checks its result itself, in place of `output`. */
+  readonly checksResult?: boolean;
   run(entity: object | undefined, args: any, items: AsyncIterable<unknown> | undefined): unknown;
 }
 
@@ -54,6 +64,7 @@ export class Fault extends Error {
 
 const badArguments = (issues: string) => new Fault("not_executed", "bad_arguments", issues);
 const badResult = (issues: string) => new Fault("unknown", "bad_reply", `the result is invalid: ${issues}`);
+const badData = (issues: string) => new Fault("unknown", "bad_reply", `the error's data is invalid: ${issues}`);
 const badItem = (issues: string) => new StatusError("INVALID_ARGUMENT", `an item is invalid: ${issues}`);
 
 export class Invocation extends Scope implements Context {
@@ -92,7 +103,7 @@ export class Invocation extends Scope implements Context {
 
   start(method: number | string, state: [number, unknown] | null, args: unknown): void {
     const { offer } = this;
-    const handler = offer.handler(method);
+    const handler = offer.handler(method, args, this);
     if (!handler) return this.#fail(offer.name, new Fault("not_executed", "unknown_method", `${method} has no handler`));
     this.session.invocations.set(this.id, this);
     const { upload } = handler;
@@ -109,6 +120,11 @@ export class Invocation extends Scope implements Context {
     else if (frame[0] === ITEM) this.#upload?.push(frame[2]);
     else if (frame[0] === CREDIT) this.#download?.grant(frame[2]);
     else if (frame[0] === END) this.#upload?.end(frame[2] ? marked(new StreamError(codeName(frame[2]), frame[3] ?? ""), frame[4]) : undefined);
+  }
+
+  /** Aborts `signal`. Unlike after `cancel`, the handler may still make calls, and its answer counts. */
+  interrupt(): void {
+    (this.#controller ??= new AbortController()).abort();
   }
 
   override cancel(): void {
@@ -139,11 +155,13 @@ export class Invocation extends Scope implements Context {
       }
       if (handler.download && !declared) return await this.#stream(result, handler.download);
 
-      result = handler.output && !declared ? validateResult(handler.output, result, badResult) : null;
+      if (declared) result = checkedData(handler, declared);
+      else if (handler.output) result = validateResult(handler.output, result, badResult);
+      else if (!handler.checksResult) result = null;
       if (result instanceof Promise) result = await result;
       let commit = this.turn?.finish();
       if (commit instanceof Promise) commit = await commit;
-      if (declared) this.session.send([ERROR, this.id, codeNumber(declared.code), brief(declared.message), null, commit]);
+      if (declared) this.session.send([ERROR, this.id, codeNumber(declared.code), brief(declared.message), result, commit]);
       else this.session.send([REPLY, this.id, result, commit]);
       return declared;
     } catch (error) {
@@ -170,11 +188,7 @@ export class Invocation extends Scope implements Context {
     const code = error instanceof CallError && !this.isCancelled ? codeNumber(error.code) : null;
     const isDeclared = this.isAnswered && error instanceof StatusError;
     const isExpected = isDeclared || fault.reason === "cancelled" || fault.reason === "bad_arguments";
-    if (!isExpected) {
-      console.error(`qmesh: ${name} failed:`, error);
-      const trace = [this.traceparent ?? null, this.tracestate ?? null];
-      this.session.sendRecord([LOG, this.id, "error", "qmesh", `${name} failed`, describeException(error), ...trace]);
-    }
+    if (!isExpected) logException(this, "error", `${name} failed`, error);
 
     if (!this.isAnswered) this.session.send([FAILURE, this.id, fault.outcome, fault.reason, code, brief(fault.message), null, isInternal(error)]);
     else if (this.isCancelled) return;
@@ -195,10 +209,17 @@ export class Invocation extends Scope implements Context {
   }
 }
 
+function checkedData({ errorData }: Handler, error: StatusError): unknown {
+  const data = dataOf(error);
+  if (data === undefined) return null;
+  if (!errorData) throw badData("only a method with errorData in its contract may throw it");
+  return validateResult(errorData, data, badData);
+}
+
 function cancelled(): Failure {
   return new Failure("unknown", "cancelled", "CANCELLED", "the call has ended");
 }
 
-function brief(message: string): string {
+export function brief(message: string): string {
   return message.slice(0, MESSAGE_LENGTH_MAX);
 }

@@ -71,8 +71,15 @@ export interface PublishOptions {
 /** Resolves once the mailbox has stored the message. */
 export async function send(mailbox: string, payload: Payload, options: SendOptions = {}): Promise<{ id: string; isRepeat: boolean }> {
   const { id, key, delay, ttl, contentType, headers, ...rest } = options;
+  const args = wireMessage(mailbox, payload, { id, key, delay, ttl, contentType, headers });
+  const sent: any = await call({ service: HOST, method: "send", download: false }, args, undefined, rest).answer;
+  return { id: sent.id, isRepeat: sent.is_repeat };
+}
+
+/** Returns the arguments of the host's operation `send`. */
+export function wireMessage(mailbox: string, payload: Payload, { id, key, delay, ttl, contentType, headers }: SendOptions): object {
   const isJson = typeof payload !== "string" && !isBytes(payload);
-  const args = {
+  return {
     mailbox,
     payload: toBytes(payload),
     id,
@@ -82,8 +89,6 @@ export async function send(mailbox: string, payload: Payload, options: SendOptio
     content_type: contentType ?? (isJson ? "application/json" : undefined),
     headers,
   };
-  const sent: any = await call({ service: HOST, method: "send", download: false }, args, undefined, rest).answer;
-  return { id: sent.id, isRepeat: sent.is_repeat };
 }
 
 /**

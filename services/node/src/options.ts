@@ -12,6 +12,8 @@ export interface CallOptions {
   timeout?: number;
   /** Makes a call to a durable entity take effect once, however often it is repeated. */
   idempotencyKey?: string;
+  /** The owner of `idempotencyKey`. Programs that name the same one share their keys. The default is this program. */
+  idempotencyScope?: string;
   /** Limits retries, including those of nested calls. */
   retries?: number;
   /** Entries for the handler's `context().metadata`. */
@@ -36,6 +38,7 @@ const RULES = new Map<string, [string | undefined, string, (value: any) => boole
   ["signal", [undefined, "an AbortSignal", (value) => typeof value?.addEventListener === "function"]],
   ["timeout", ["timeout_ms", "a number of milliseconds", isCount]],
   ["idempotencyKey", ["idempotency_key", "a string", isString]],
+  ["idempotencyScope", [undefined, "a string", isString]],
   ["retries", ["retries", "a count", (value) => value >>> 0 === value]],
   ["metadata", ["metadata", "an object of strings", isMetadata]],
   ["at", ["at", "a string", isString]],
@@ -64,7 +67,22 @@ export function wireOptions(options: CallOptions | undefined, trace?: Trace): Re
   }
   if (options?.timeout !== undefined) wire.timeout_ms = Math.min(Math.ceil(options.timeout), TIMEOUT_MAX);
   if (options?.metadata) wire.metadata = { ...options.metadata };
+  if (options?.idempotencyScope !== undefined) wire.metadata = { ...options.metadata, "idempotency-scope": options.idempotencyScope };
   return wire;
+}
+
+/** Throws if an option is unknown, and so would have no effect. */
+export function checkKeys(options: object, known: readonly string[]): void {
+  if (typeof options !== "object" || options === null) throw new TypeError(`the options must be an object with any of ${known.join(", ")}`);
+  for (const name in options) {
+    if (!known.includes(name)) throw new TypeError(`${name} is no option: use ${known.join(", ")}`);
+  }
+}
+
+/** Returns a limit or a version. */
+export function positiveInteger(name: string, value: number | undefined): number | undefined {
+  if (value === undefined || (value >>> 0 === value && value > 0)) return value;
+  throw new TypeError(`${name} must be a positive integer`);
 }
 
 /** Returns whole milliseconds, for a delay or a lifetime. */

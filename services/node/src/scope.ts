@@ -22,10 +22,13 @@ export class Scope implements Trace {
     readonly tracestate: string | undefined,
   ) {}
 
+  /** Throws if code in this scope may not make calls. */
+  admitCall?(): void;
+
   cancel(): void {
     this.isCancelled = true;
     for (const call of this.calls ?? []) call.cancel();
   }
 }
 
-export const scopes = new AsyncLocalStorage<Scope>();
+export const scopes = new AsyncLocalStorage<Scope | undefined>();

@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Call } from "./call.js";
 import { Connection, type Listener } from "./connection.js";
 import { Failure, messageOf } from "./errors.js";
+import { type Feature, lackOf } from "./features.js";
 import { Invocation, type Offer } from "./invocation.js";
 import { type Command, launch } from "./launch.js";
 import { FAILURE, type Frame, INVOKE, PING, PONG } from "./protocol.js";
@@ -48,6 +49,12 @@ export class Session implements Listener {
 
   get isAttached(): boolean {
     return this.#connection !== undefined;
+  }
+
+  /** Returns the failure for the first of these features that the attached node lacks. */
+  lack(features: readonly Feature[]): Failure | undefined {
+    const missing = features.find((feature) => this.#connection?.features.includes(feature) === false);
+    return missing && lackOf(missing);
   }
 
   send(frame: unknown[]): void {
@@ -100,8 +107,8 @@ export class Session implements Listener {
     const id = Number(frame[1]);
     if (frame[0] !== INVOKE) return (id % 2 === 1 ? this.calls : this.invocations).get(id)?.receive(frame);
     const offer = this.offers.get(frame[2]);
-    if (offer) new Invocation(this, id, offer, frame[4]).start(frame[3], frame[5], frame[6]);
-    else this.send([FAILURE, id, "not_executed", "unavailable", null, "the worker has withdrawn this offer", null]);
+    if (!offer) this.send([FAILURE, id, "not_executed", "unavailable", null, "the worker has withdrawn this offer", null]);
+    else if (!offer.intercept?.(this, id, frame)) new Invocation(this, id, offer, frame[4]).start(frame[3], frame[5], frame[6]);
   }
 
   closed(): void {

@@ -6,15 +6,32 @@ import { join } from "node:path";
 
 import type { Contract } from "./contract.js";
 import { reminderName } from "./effects.js";
+import { milliseconds } from "./options.js";
 import { process } from "./process.js";
 import type { Settings } from "./settings.js";
-import { attachmentFor, attachWith, leave, operate } from "./worker.js";
+import { attachmentFor, attachWith, leave, offerOnce, operate } from "./worker.js";
+import type { WorkflowFunction } from "./workflow/flow.js";
+import { replayOffer, type WorkflowOptions } from "./workflow/offer.js";
+import type { WorkflowTypes } from "./workflow/types.js";
+import type { Workflow } from "./workflow/workflow.js";
 
 export interface TestNode {
   /** The node's data directory, for `qmesh --data-dir` and for other programs of the test. */
   readonly dataDir: string;
   /** Runs a pending reminder now, and resolves once it has committed. */
   runReminder(service: Contract | string, key: string, name: string): Promise<void>;
+  /** Lets these milliseconds pass for the runs of this process's workflows, and resolves once they wait again. */
+  skipTime(duration: number): Promise<void>;
+  /**
+   * Replays the text of `qmesh workflow export` against a function, and returns the number of runs. It runs no step, makes
+   * no call, and rejects with the first operation that differs.
+   */
+  replayRuns<T extends WorkflowTypes>(
+    workflow: Workflow<T>,
+    run: WorkflowFunction<NoInfer<T>>,
+    exported: string,
+    options?: WorkflowOptions<NoInfer<T>>,
+  ): Promise<number>;
   /** Closes everything that is served, waits for the node's end, and removes its directory. */
   close(): Promise<void>;
 }
@@ -48,6 +65,12 @@ export async function testNode(settings: Settings = {}): Promise<TestNode> {
     dataDir,
     async runReminder(service, key, name) {
       await operate("run_reminder", { service: typeof service === "string" ? service : service.name, key, name: reminderName(name) });
+    },
+    async skipTime(duration) {
+      await operate("skip_time", { ms: milliseconds("the duration", duration ?? NaN) }, undefined, ["workflows"]);
+    },
+    async replayRuns(workflow, run, exported, options = {}) {
+      return Number(await offerOnce(replayOffer(workflow, run, exported, options)));
     },
     close: () => (closing ??= close()),
   };

@@ -17,6 +17,7 @@ const unwritable = (issues: string) => new Fault("unknown", "bad_reply", `the ne
 export class Turn {
   reminders: Map<string, number | null> | undefined;
   outbox: Encoded[] | undefined;
+  messages: Encoded[] | undefined;
   isDeleted = false;
 
   /** `stored` is the state that needs no write. */
@@ -45,6 +46,7 @@ export class Turn {
       state,
       reminders: this.reminders && [...this.reminders],
       outbox: this.outbox,
+      messages: this.messages,
       delete: this.isDeleted || undefined,
     };
   }

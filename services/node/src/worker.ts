@@ -6,6 +6,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Call, type Target } from "./call.js";
 import { Failure, messageOf } from "./errors.js";
 import { leaveOnExit } from "./exit.js";
+import type { Feature } from "./features.js";
 import type { Offer } from "./invocation.js";
 import { type CallOptions, milliseconds } from "./options.js";
 import { HOST } from "./protocol.js";
@@ -20,6 +21,8 @@ const CLUSTER_LINGER = 5000;
 const OWN_CALLS_TIMEOUT = 10_000;
 /** An offer is repeated if the node dies before it answers. */
 const OFFER_ATTEMPTS_MAX = 5;
+/** A wait is repeated if the node dies during it. */
+const WAIT_ATTEMPTS_MAX = 100;
 
 export interface WorkerOptions {
   /** Milliseconds for which the node outlives its last worker. The default is 5000 under `cluster`, and otherwise 0. */
@@ -43,6 +46,7 @@ let leaving: Promise<void> | undefined;
 const offers = new Map<number, Offer>();
 let nextOffer = 1;
 let isRestoring = false;
+let leaveCount = 0;
 
 /**
  * Sets the node's settings. They take effect if this worker starts the node, so call this before anything else.
@@ -66,13 +70,43 @@ export function attachWith(next: Attachment | undefined): Attachment | undefined
   return previous;
 }
 
+export function hasTestNode(): boolean {
+  return attachment?.pinned !== undefined;
+}
+
 export function call(target: Target, args: unknown, items?: Items<unknown>, options?: CallOptions): Call {
   return new Call(target, args, items, options).start(scopes.getStore(), attach);
 }
 
+/** Makes a call that only waits for something, and repeats it if the node dies. */
+export async function waitFor(target: Target, args: object, options: CallOptions): Promise<unknown> {
+  const startedAt = performance.now();
+  const leavesBefore = leaveCount;
+  let { timeout } = options;
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await call(target, args, undefined, { ...options, timeout }).answer;
+    } catch (error) {
+      if (!(error instanceof Failure && error.reason === "connectionLost") || attempt === WAIT_ATTEMPTS_MAX) throw error;
+      if (leaveCount === leavesBefore) await sleep(backoff(attempt));
+      if (leaveCount !== leavesBefore) throw error;
+    }
+    if (options.timeout !== undefined) timeout = Math.max(0, options.timeout - (performance.now() - startedAt));
+  }
+}
+
 /** Runs an operation of the host, outside any handler's deadline. */
-export function operate(method: string, args: object, session?: Session): Promise<unknown> {
-  return new Call({ service: HOST, method, download: false }, args).start(undefined, () => session ?? attach()).answer;
+export function operate(method: string, args: object, session?: Session, features?: readonly Feature[]): Promise<unknown> {
+  return new Call({ service: HOST, method, download: false, features }, args).start(undefined, () => session ?? attach()).answer;
+}
+
+/** Makes an offer that lasts only until its operation returns. */
+export async function offerOnce(offer: Offer): Promise<unknown> {
+  const id = nextOffer++;
+  const session = attach();
+  const answer = await register(session, id, offer);
+  forget(session, id);
+  return answer;
 }
 
 export async function makeOffer(offer: Offer): Promise<Served> {
@@ -99,6 +133,7 @@ export async function makeOffer(offer: Offer): Promise<Served> {
 export function leave(): Promise<void> {
   const session = current;
   current = undefined;
+  leaveCount++;
   offers.clear();
   if (session) leaving = Promise.all([leaving, depart(session)]).then(() => {});
   return leaving ?? Promise.resolve();
@@ -108,7 +143,7 @@ function attach(): Session {
   if (current && !current.hasEnded) return current;
   const session = (current = new Session(attachment ?? attachmentFor({}, {})));
   if (!configured?.pinned) configured = undefined;
-  const forget = leaveOnExit({
+  const stopListening = leaveOnExit({
     signals: attachment?.signals ?? true,
     isServing: () => session.offers.size > 0,
     leave: (isFinal) => {
@@ -119,21 +154,27 @@ function attach(): Session {
     },
   });
   void session.ended.then(() => {
-    forget();
+    stopListening();
     if (!isRestoring) void restore();
   });
   return session;
 }
 
-async function register(session: Session, id: number, offer: Offer): Promise<void> {
+async function register(session: Session, id: number, offer: Offer): Promise<unknown> {
   session.offers.set(id, offer);
   try {
-    await operate(offer.operation, { offer: id, ...offer.terms }, session);
+    const answer = await operate(offer.operation, { offer: id, ...offer.terms }, session, offer.features);
+    offer.accepted?.(session, id);
+    return answer;
   } catch (error) {
-    session.offers.delete(id);
-    session.updateRef();
+    forget(session, id);
     throw error;
   }
+}
+
+function forget(session: Session, id: number): void {
+  session.offers.delete(id);
+  session.updateRef();
 }
 
 async function withdraw(id: number): Promise<void> {
@@ -145,8 +186,7 @@ async function withdraw(id: number): Promise<void> {
   } catch (error) {
     if (!session.hasEnded) throw error;
   } finally {
-    session.offers.delete(id);
-    session.updateRef();
+    forget(session, id);
   }
 }
 
