@@ -28,6 +28,8 @@ impl Metadata {
     pub const IDEMPOTENCY_SCOPE: &str = "idempotency-scope";
     /// The start of that entry if the owner is an entity.
     pub const ENTITY_SCOPE: &str = "entity/";
+    /// The start of that entry if the owner is the consumer of a mailbox. Its node owns the key too.
+    pub const CONSUMER_SCOPE: &str = "consumer/";
 
     /// The idempotency scope of an entity's calls.
     pub(crate) fn entity_scope(entity_id: u64) -> String {

@@ -63,8 +63,10 @@ struct ReplyIds {
     keyed: Option<String>,
     /// From its id in an outbox.
     delivered: Option<String>,
-    /// The id that commit a7e3c939 gave to the key of an entity. It is only read.
+    /// The id that commit a7e3c939 gave to the key of an entity, and cc31c7e8 to that of a consumer.
     of_node: Option<String>,
+    /// Whether the reply is stored under that too, because a consumer may share its keys with its node's other calls.
+    stores_for_node: bool,
 }
 
 /// Returns the hook by which the lookup of one call can include the calls behind it.
@@ -94,10 +96,12 @@ impl ReplyIds {
         let of_caller = |key| format!("{} {key}", origin.guest.as_ref().unwrap_or(&origin.caller));
         let is_awaited_by_entity =
             delivery.is_none() && scope.is_some_and(|it| it.starts_with(Metadata::ENTITY_SCOPE));
+        let is_of_consumer = scope.is_some_and(|it| it.starts_with(Metadata::CONSUMER_SCOPE));
         Ok(key.or(delivery).map(|_| Self {
             keyed: key.map(|key| scope.map_or_else(|| of_caller(key), |scope| format!("for {scope} {key}"))),
             delivered: delivery.map(|id| format!("outbox {id}")),
-            of_node: key.filter(|_| is_awaited_by_entity).map(of_caller),
+            of_node: key.filter(|_| is_awaited_by_entity || is_of_consumer).map(of_caller),
+            stores_for_node: is_of_consumer,
         }))
     }
 
@@ -180,7 +184,8 @@ impl Once {
             StoredReply { bytes: reply.encode(cx.key(), &id), id, expires: now + millis(retention) }
         };
         let whole = || result.as_deref().cloned().unwrap_or_else(|| Ok(acknowledgement(None)));
-        let keyed = self.ids.keyed.filter(|_| !keeping.is_forgotten);
+        let of_node = self.ids.of_node.filter(|_| self.ids.stores_for_node);
+        let keyed = self.ids.keyed.into_iter().chain(of_node).filter(|_| !keeping.is_forgotten);
         let mut stored = Vec::from_iter(keyed.map(|id| store(id, whole(), keeping.scope, KEY_RETENTION)));
         if let Some(id) = self.ids.delivered {
             let reduced = Ok(acknowledgement(result.as_deref()));

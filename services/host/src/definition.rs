@@ -135,7 +135,7 @@ impl Definition {
         self.entity
             .as_ref()
             .map(|entity| entity.state.version)
-            .or(self.workflow.as_ref().map(|it| it.version))
+            .or_else(|| self.workflow.as_ref().map(|it| it.version))
     }
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use qmesh::{
-    Backoff, ErrorCode as _, Failure, NodeRef, Outcome, Reason,
+    Backoff, ErrorCode as _, Failure, Metadata, NodeRef, Outcome, Reason,
     outside::DrainHold,
     raw::ServeError,
     trace::{MessageOperation, MessageSpan, OperationType, TraceParent},
@@ -289,7 +289,7 @@ async fn deliver(offer: &Arc<Offer>, delivery: Delivery) {
     });
     let (mailbox, id) = (recipient.clone(), id.clone());
     // The default scope is the node, so a redelivery to another node would take effect again.
-    let call = Open::with_key_scope(format!("mailbox/{mailbox}"));
+    let call = Open::with_key_scope(format!("{}{mailbox}", Metadata::CONSUMER_SCOPE));
     let settled = match delivery.within(invoke(offer, call, &delivery.sender, &arguments)).await {
         Ok(Answer::Reply { .. }) => delivery.ack().await,
         Ok(Answer::Error { status, .. }) => delivery.reject(&status.message).await,

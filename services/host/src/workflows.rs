@@ -86,7 +86,10 @@ impl Workflows {
             "await_run" => request.wait().await,
             "heartbeat" => {
                 let id: String = fields.read("attempt_id").map_err(invalid)?;
-                Ok(encode(&self.attempts.heartbeat(&id, &fields.value("checkpoint")).map_err(invalid)?))
+                let number = fields.read("attempt_number").map_err(invalid)?;
+                Ok(encode(
+                    &self.attempts.heartbeat(&id, number, &fields.value("checkpoint")).map_err(invalid)?,
+                ))
             }
             _ => {
                 let time = fields.read("ms").map(Number::millis).map_err(invalid)?;

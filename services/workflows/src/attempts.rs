@@ -150,6 +150,8 @@ impl Operation<'_> {
             let Some(admission) = self.admit(scope, policy).await else { return Outcome::cancelled() };
             let number = self.read(|entry| entry.failures).saturating_add(1);
             match self.attempt(Box::pin(self.run_body(&mut body, admission, scope, policy))).await {
+                // The driver ends this execution, and the next one repeats the attempt.
+                Outcome::Stopped(stop) if stop.is_interrupted => return pending().await,
                 Outcome::Stopped(_) if scope.cancelled.is_cancelled() => return Outcome::cancelled(),
                 Outcome::Stopped(stop) if stop.cause != Cause::Permanent && number < policy.attempts => {
                     self.back_off(policy, stop.message());
@@ -197,10 +199,12 @@ impl Operation<'_> {
             never = self.end_isolation(admission.isolation.take()) => match never {},
         };
         self.store_checkpoint(&heartbeats);
-        self.update(|entry| {
-            (entry.unknown_since, entry.process, entry.is_isolated) = Default::default();
-            (entry.crashes, entry.isolated_crashes) = (0, 0);
-        });
+        if !matches!(&ended, Ok(Outcome::Stopped(stop)) if stop.is_interrupted) {
+            self.update(|entry| {
+                (entry.unknown_since, entry.process, entry.is_isolated) = Default::default();
+                (entry.crashes, entry.isolated_crashes) = (0, 0);
+            });
+        }
         match ended {
             Ok(outcome) => outcome,
             Err(why) => self.block(why).await,

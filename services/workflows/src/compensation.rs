@@ -25,15 +25,23 @@ impl Execution {
         for number in open {
             let operation = Operation { execution: self, number };
             let settling = async {
-                match operation.read(|entry| entry.kind) {
-                    Kind::Call => operation.check_size(operation.call(&scope, &Policy::DEFAULT).await).await,
-                    Kind::Child => operation.child(&scope, None).await,
+                match operation.read(|entry| (!entry.is_reset).then_some(entry.kind)) {
+                    Some(Kind::Call) => {
+                        operation.check_size(operation.call(&scope, &Policy::DEFAULT).await).await
+                    }
+                    Some(Kind::Child) => operation.child(&scope, None).await,
                     _ => Outcome::cancelled(),
                 }
             };
             operation.run(Box::pin(settling)).await;
         }
-        let effect = self.inner.lock().history.journal.trailing_effect().map(ToString::to_string);
+        let effect = self
+            .inner
+            .lock()
+            .history
+            .journal
+            .trailing_effect(self.settings.is_remote)
+            .map(ToString::to_string);
         if let Some(effect) = effect.filter(|_| !is_retried) {
             let why = format!(
                 "{effect} has taken effect, and its compensation may be missing; `qmesh workflow retry` runs \

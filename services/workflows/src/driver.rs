@@ -28,6 +28,8 @@ use crate::{
 
 /// Maximum polls of a function before its changes are staged, and other tasks run.
 const POLLS_MAX: usize = 64;
+/// A remote function blocks its run once this many processes have ended during one replay.
+const LOST_DECISIONS_MAX: u32 = 3;
 
 /// A workflow's function, without its types.
 pub(crate) struct Program {
@@ -185,7 +187,7 @@ impl Driver {
     /// Whether a remote function is in the middle of its replay, or of a reaction.
     pub(crate) fn is_deciding(&self) -> bool {
         let inner = self.execution.inner.lock();
-        inner.is_deciding || (inner.is_interrupted && self.execution.is_replaying())
+        inner.is_deciding || (inner.is_interrupted && !self.execution.replayed.is_cancelled())
     }
 
     /// Awaits the replay of a remote function. If its process goes, it begins again in another.
@@ -199,7 +201,14 @@ impl Driver {
             .await;
             if self.execution.inner.lock().is_interrupted {
                 self.discard_replay();
-                self.execution.inner.lock().is_interrupted = false;
+                let mut inner = self.execution.inner.lock();
+                inner.is_interrupted = false;
+                if inner.lost_decisions >= LOST_DECISIONS_MAX {
+                    return inner.block(format!(
+                        "{LOST_DECISIONS_MAX} processes have ended while they ran its function; repair the cause"
+                    ));
+                }
+                drop(inner);
                 self.follow_journal();
             } else {
                 self.check_replay();
@@ -271,7 +280,7 @@ impl Driver {
         let mut inner = self.execution.inner.lock();
         // The commands of a remote function commit with the outcome before them, if the run is stored as working.
         let awaits_commands = inner.is_deciding && !inner.is_stopping && inner.staged.summary.is_working;
-        !awaits_commands && inner.stage(events, self.is_woken(), end)
+        !awaits_commands && !inner.is_replaced && inner.stage(events, self.is_woken(), end)
     }
 
     fn is_woken(&self) -> bool {
@@ -295,9 +304,9 @@ impl Driver {
         };
         problem.into_iter().for_each(|why| inner.block(why));
         let is_interrupted = inner.is_interrupted
-            && inner.running_attempts == inner.lost_attempts
+            && inner.running_attempts == 0
             && inner.blocked.is_none()
-            && !self.execution.is_replaying();
+            && self.execution.replayed.is_cancelled();
         let end = if let Ok(Poll::Ready(end)) = polled {
             Some(end)
         } else {

@@ -132,6 +132,7 @@ impl RunState {
                 if is_replaying {
                     driver.finish_replay().await;
                     driver.resume();
+                    execution.caught_up.cancel();
                     execution.staged.notify_one();
                 }
                 driver.run().await;
@@ -170,6 +171,11 @@ impl RunState {
 
     /// Replays a function that has stopped, with a change to its journal.
     fn relaunch(&mut self, cx: &Context, change: impl FnOnce(&mut Journal)) {
+        if let Some(execution) = self.execution.as_ref().filter(|it| it.settings.is_remote) {
+            // Its task may end the replay at any moment.
+            execution.inner.lock().is_replaced = true;
+            self.write(cx);
+        }
         if let Some(execution) = self.execution.take() {
             let mut history = take(&mut execution.inner.lock().history);
             change(&mut history.journal);
@@ -256,7 +262,8 @@ impl RunState {
         }
         let lease = is_working.then_some(if inner.is_stopping { now } else { self.lease });
         let recheck = (head.is_queued && head.is_format_1()).then(|| value::later(now, QUEUED_RECHECK));
-        let next_at = staged.summary.next_at;
+        // No timer is polled during a decision, so one that is due would fire again and again.
+        let next_at = staged.summary.next_at.filter(|_| !inner.is_deciding);
         let due = lease.into_iter().chain(next_at).chain(recheck).min();
         let progress = staged.progress.take();
         let may_resume_early = is_working || !inner.failing.is_empty();

@@ -56,6 +56,8 @@ pub(crate) struct Execution {
     pub(crate) trace: TraceParent,
     /// Set once the whole journal has matched. Until then, no open operation proceeds.
     pub(crate) replayed: CancellationToken,
+    /// Set once the changes after an asynchronous replay are staged.
+    pub(crate) caught_up: CancellationToken,
     pub(crate) cancelled: CancellationToken,
     /// Notified when a commit is stored. Unlike a `watch`, it wakes its waiters in a fixed order, as simulations need.
     pub(crate) stored: Notify,
@@ -100,9 +102,12 @@ pub(crate) struct Inner {
     pub(crate) is_stopping: bool,
     /// Whether a remote function is reacting to an event. No operation is polled meanwhile, and nothing is staged.
     pub(crate) is_deciding: bool,
-    /// Whether the process of a remote function is gone or leaves, and how many running attempts will never end.
+    /// Whether the process of a remote function is gone or leaves.
     pub(crate) is_interrupted: bool,
-    pub(crate) lost_attempts: usize,
+    /// How many processes have ended while they ran the function for this execution.
+    pub(crate) lost_decisions: u32,
+    /// Whether another execution takes over the history, so that this one must stage nothing.
+    pub(crate) is_replaced: bool,
     /// The process that runs the steps, if that is not the node's.
     pub(crate) remote_process: Option<u64>,
     /// Counts the calls and reminders that the function may have to react to.
@@ -193,6 +198,7 @@ impl Execution {
             trace: head.trace(),
             head,
             replayed: CancellationToken::new(),
+            caught_up: CancellationToken::new(),
             cancelled,
             stored: Notify::new(),
             staged: Notify::new(),
@@ -211,9 +217,9 @@ impl Execution {
         self.inner.lock().remote_process.map_or(self.process.id, |remote| mix(self.process.id, remote))
     }
 
-    /// Whether a remote function has not reached the end of its journal yet. Nothing is known about the run until then.
+    /// Whether nothing has been staged yet, because a remote function has not reached the end of its journal.
     pub(crate) fn is_replaying(&self) -> bool {
-        !self.replayed.is_cancelled()
+        self.inner.lock().staged.summary.revision == 0
     }
 
     /// Lets the failing operations try again at once.
@@ -335,8 +341,8 @@ impl Inner {
 
     /// Where the function is, for a message.
     pub(crate) fn place(&self) -> String {
-        self.last
-            .map_or_else(|| "at its start".to_owned(), |it| format!("after {}", self.history.journal[it]))
+        let last = self.last.filter(|number| *number < self.history.journal.len());
+        last.map_or_else(|| "at its start".to_owned(), |it| format!("after {}", self.history.journal[it]))
     }
 
     /// Whether the run has to be resumed after a crash, without waiting for anything.

@@ -190,14 +190,24 @@ impl Journal {
         (0..self.len()).filter(|number| is_open(&self[*number])).collect()
     }
 
-    /// A call or child that has succeeded, and after which its unfinished branch has recorded nothing.
-    pub(crate) fn trailing_effect(&self) -> Option<&Entry> {
-        let last = BTreeMap::from_iter(self.entries.iter().map(|entry| (entry.branch, entry)));
-        last.into_values().find(|entry| {
+    /// A call or child that has succeeded, and after which its unfinished branch, or a remote function, has recorded
+    /// nothing.
+    pub(crate) fn trailing_effect(&self, is_remote: bool) -> Option<&Entry> {
+        let has_effect = |entry: &&Entry| {
             matches!(entry.kind, Kind::Call | Kind::Child)
                 && entry.outcome.as_ref().is_some_and(|it| it.error().is_none())
-                && entry.branch.is_none_or(|(fork, _)| self[fork].outcome.is_none())
-        })
+        };
+        if is_remote {
+            let seen = self.entries.last()?.seen;
+            return self
+                .entries
+                .iter()
+                .filter(has_effect)
+                .find(|it| it.order.is_none_or(|order| order >= seen));
+        }
+        let last = BTreeMap::from_iter(self.entries.iter().map(|entry| (entry.branch, entry)));
+        let is_unfinished = |it: &&Entry| it.branch.is_none_or(|(fork, _)| self[fork].outcome.is_none());
+        last.into_values().filter(has_effect).find(is_unfinished)
     }
 
     /// The compensations of the run, or of the abandoned branches of a fork, latest first.

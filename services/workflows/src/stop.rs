@@ -19,6 +19,9 @@ pub struct Stop {
     /// The input of a restart.
     #[serde(skip)]
     pub(crate) restart: Option<Box<Value>>,
+    /// Whether the process of a remote attempt has gone, so that the attempt has no outcome.
+    #[serde(skip)]
+    pub(crate) is_interrupted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
@@ -61,7 +64,11 @@ impl Stop {
     }
 
     pub(crate) fn new(cause: Cause, message: impl Display) -> Self {
-        Self { cause, message: shortened(message), restart: None }
+        Self { cause, message: shortened(message), restart: None, is_interrupted: false }
+    }
+
+    pub(crate) fn interrupted() -> Self {
+        Self { is_interrupted: true, ..Self::new(Cause::Error, "its process has gone") }
     }
 
     pub(crate) fn cancelled() -> Self {

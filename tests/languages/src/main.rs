@@ -1,9 +1,10 @@
 //! The Rust side of the tests and benchmarks across languages.
 //!
 //! It serves the tests' services. With `ROLE=ledger` it serves the benchmark's entity, and with `ROLE=load` it
-//! calls that entity.
+//! calls that entity. With `ROLE=scenarios` it serves the workflow scenarios.
 
 mod chain;
+mod scenarios;
 mod speed;
 mod values;
 
@@ -27,6 +28,8 @@ fn main() -> ExitCode {
         if role == "ledger" {
             let ledger = LedgerServer::per_key(|_| Totals::default()).durable(Configured);
             program.start(|node| node.serve(ledger)).await?;
+        } else if role == "scenarios" {
+            program.start(scenarios::serve).await?;
         } else {
             let (values, chain) = (ValuesServer::new(Mirror::new), ChainServer::new(|| Middle));
             program.start(|node| node.serve(values).serve(chain)).await?;

@@ -50,11 +50,12 @@ impl Parser<'_> {
     /// # Errors
     /// The message with which the run is blocked.
     pub(crate) fn parse(&self, commands: Bytes) -> Parsed<Vec<Command>> {
-        Elements::of_array(commands)?
-            .rest()?
-            .into_iter()
-            .map(|it| self.command(Elements::of_array(it)?))
-            .collect()
+        let (mut commands, mut parsed) = (Elements::of_array(commands)?, Vec::new());
+        while !commands.is_empty() && !matches!(parsed.last(), Some(Command::Return(_) | Command::Restart(_)))
+        {
+            parsed.push(self.command(Elements::of_array(commands.value()?)?)?);
+        }
+        Ok(parsed)
     }
 
     fn command(&self, mut command: Elements) -> Parsed<Command> {

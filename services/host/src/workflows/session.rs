@@ -78,8 +78,10 @@ impl RemoteFunction for Function {
 
 impl Attempts {
     /// Returns whether the attempt should end.
-    pub(super) fn heartbeat(&self, id: &str, checkpoint: &Bytes) -> Result<bool, String> {
-        let Some(attempt) = self.0.lock().get(id).cloned() else { return Ok(true) };
+    pub(super) fn heartbeat(&self, id: &str, number: u32, checkpoint: &Bytes) -> Result<bool, String> {
+        let Some(attempt) = self.0.lock().get(id).filter(|it| it.number == number).cloned() else {
+            return Ok(true);
+        };
         attempt.heartbeat(checkpoint).map_err(|stop| stop.message().to_owned())?;
         Ok(attempt.cancelled().now_or_never().is_some())
     }
@@ -206,7 +208,9 @@ impl Drop for Execution {
         let mut arguments = Vec::new();
         Writer(&mut arguments).array(1).value(&self.number);
         // A worker that has exited has no executions.
-        self.invoke(CLOSE, (None, None), &arguments).map(Running::detach);
+        if let Some(closing) = self.invoke(CLOSE, (None, None), &arguments) {
+            closing.detach();
+        }
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use qmesh::{Context, Describe, Failure, FromNode, Metadata, Receiver, Server, ServiceClient as _};
+use qmesh::{
+    Context, Describe, Failure, FromNode, Metadata, Receiver, Server, ServiceClient as _, identity::Role,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -153,8 +155,12 @@ async fn write(cx: &Context, method: &str, name: &str, request: Request) -> Resu
     }
     let mut call = with_origin!(owner.write(request), remote, Some(&origin));
     if let Some(key) = key {
-        // The key belongs to the origin, so that it holds across nodes.
-        call = call.idempotency_key(key).metadata(Metadata::IDEMPOTENCY_SCOPE, origin.caller());
+        // The key belongs to the origin, so that it holds across nodes. Only a node may name another owner.
+        let is_from_node = cx.on_behalf_of().is_none() && cx.caller().role() == Role::Node;
+        let scope = cx.metadata().get(Metadata::IDEMPOTENCY_SCOPE).filter(|_| is_from_node);
+        call = call
+            .idempotency_key(key)
+            .metadata(Metadata::IDEMPOTENCY_SCOPE, scope.unwrap_or_else(|| origin.caller()));
     }
     let written = call.await.map_err(|error| {
         if error.failure().is_some_and(Failure::is_key_reused) {

@@ -39,6 +39,10 @@ impl RunState {
     }
 
     pub(crate) async fn remind(&mut self, cx: &Context) -> Result<(), String> {
+        if self.execution.as_ref().is_some_and(|it| it.settings.is_remote) {
+            // A replay may have got past the cause of a block.
+            self.write(cx);
+        }
         match (&self.run, &self.execution) {
             (None, _) if self.limiter.is_some() => self.remind_limiter(cx),
             (None, _) => self.remind_schedule(cx).await?,
@@ -67,7 +71,7 @@ impl RunState {
     /// Gives a remote function some time for its replay, after which the run knows what it waits for.
     pub(super) async fn await_replay(&mut self) {
         if let Some(execution) = self.execution.as_ref().filter(|it| it.is_replaying() && !self.is_yielded) {
-            let _late = timeout(REPLAY_WAIT_MAX, execution.replayed.cancelled()).await;
+            let _late = timeout(REPLAY_WAIT_MAX, execution.caught_up.cancelled()).await;
         }
     }
 

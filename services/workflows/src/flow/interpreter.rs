@@ -37,7 +37,7 @@ struct Interpreter<'a> {
     numbers: Vec<Option<usize>>,
     /// The operations whose outcome the function has not got, by number.
     awaited: BTreeMap<usize, Awaited>,
-    /// Those with a recorded order, and the others.
+    /// Those that had an outcome when they began, by its order, and the others.
     recorded: BTreeSet<(u32, usize)>,
     running: FuturesUnordered<BoxFuture<'a, usize>>,
     /// What the current commands react to.
@@ -51,7 +51,7 @@ struct Awaited {
     index: usize,
     scope: Scope,
     lineage: u64,
-    /// How many cancelled operations have led to it, in a row.
+    /// How many operations have led to it, in a row, that were cancelled without the function's wish.
     cancellations: usize,
     reader: Reader,
 }
@@ -133,8 +133,12 @@ impl Interpreter<'_> {
         match self.session.decide(event, position).await {
             Ok(commands) => commands,
             Err(Interruption::Invalid(why)) => execution.block(why).await,
-            Err(Interruption::NotSent | Interruption::Lost) => {
-                execution.inner.lock().is_interrupted = true;
+            Err(interruption) => {
+                {
+                    let mut inner = execution.inner.lock();
+                    inner.is_interrupted = true;
+                    inner.lost_decisions += u32::from(matches!(interruption, Interruption::Lost));
+                }
                 // The driver ends the execution once the running attempts have their outcomes.
                 self.end_decision().await;
                 while self.running.next().await.is_some() {}
@@ -210,10 +214,16 @@ impl Interpreter<'_> {
             self.awaited.remove(&number).expect("each operation ends once");
         let ending = reader.read(operation).await;
         let order = self.flow.execution.inner.lock().history.journal.deliver(number);
-        let (kind, has_failed, is_cancelled) = operation.read(|Entry { kind, outcome, .. }| {
-            let outcome = outcome.as_ref();
-            (*kind, outcome.and_then(Outcome::error).is_some(), outcome.is_some_and(Outcome::is_cancelled))
-        });
+        let (kind, has_failed, cancellations) =
+            operation.read(|Entry { kind, outcome, is_withdrawn, .. }| {
+                let outcome = outcome.as_ref();
+                let cancellations = match kind {
+                    Kind::Clock => cancellations,
+                    _ if outcome.is_some_and(Outcome::is_cancelled) && !is_withdrawn => cancellations + 1,
+                    _ => 0,
+                };
+                (*kind, outcome.and_then(Outcome::error).is_some(), cancellations)
+            });
         let lineage = match &ending {
             Ending::Value(value) if kind != Kind::Child => mix(lineage, fingerprint::of_remote(value)),
             _ => mix(lineage, has_failed.into()),
@@ -221,8 +231,7 @@ impl Interpreter<'_> {
         self.joined = self.joined.wrapping_add(lineage);
         // Where all tasks meet, it must not matter which came last.
         let lineage = if self.awaited.is_empty() { self.joined } else { lineage };
-        self.origin =
-            Origin::new(order.saturating_add(1), lineage, if is_cancelled { cancellations + 1 } else { 0 });
+        self.origin = Origin::new(order.saturating_add(1), lineage, cancellations);
         Event::Ended(index, ending)
     }
 

@@ -37,12 +37,15 @@ impl Cut<'_> {
         }
     }
 
-    /// Fails if a call or a child would take effect again, although the operator has not asked for that.
+    /// Fails if an operation would take effect again, although the operator has not asked for that.
     pub(super) fn check_repeats(&self) -> Result<(), String> {
         let journal = self.journal;
-        // A step keeps its id.
-        let is_repeated =
-            |it: &&usize| journal[**it].kind != Kind::Step && children::may_have_effect(&journal[**it]);
+        let is_compensated = self.removed.iter().any(|number| journal[*number].kind == Kind::Undo);
+        let is_repeated = |number: &&usize| {
+            let entry = &journal[**number];
+            let keeps_key = entry.kind == Kind::Step && entry.content != 0 && !is_compensated;
+            !keeps_key && children::may_have_effect(entry)
+        };
         self.removed.iter().find(is_repeated).map_or(Ok(()), |&number| {
             Err(format!(
                 "{} (number {number}) has run after the failure; to repeat it, resume from the operation that has failed",

@@ -15,6 +15,7 @@ use crate::{
     journal::{Entry, Kind, Outcome},
     operation::{Operation, Scope},
     session::{Ending, Interruption, RemoteCall, Work},
+    stop::Stop,
     value::{self, Fits, JsonType, VALUE_BYTES_MAX},
 };
 
@@ -82,7 +83,8 @@ impl<'a> Interpreter<'a> {
             _ => Reader::AsStored,
         };
         let scope = Scope { cancelled: self.scope.cancelled.child_token(), lost: self.scope.lost.clone() };
-        if let Some(order) = operation.read(|entry| entry.order) {
+        // An outcome that no execution has got yet comes last.
+        if let Some(order) = operation.read(|it| it.outcome.as_ref().map(|_| it.order.unwrap_or(u32::MAX))) {
             self.recorded.insert((order, number));
         } else {
             let work = self.perform(operation, index, work, scope.clone());
@@ -146,13 +148,13 @@ impl<'a> Interpreter<'a> {
                 };
                 if let Some(execution) = execution.upgrade() {
                     let mut inner = execution.inner.lock();
-                    (inner.is_interrupted, inner.lost_attempts) = (true, inner.lost_attempts + 1);
+                    inner.is_interrupted = true;
                     if !was_sent {
                         // The next execution must not count a crash.
                         inner.history.journal.update(number, |entry| entry.process = None);
                     }
                 }
-                pending().await
+                Err(Stop::interrupted())
             })
         })
     }
