@@ -2,9 +2,12 @@
 """Installs the built packages into empty projects, and runs the programs of the two pages on a first service.
 
     installed.py PACKAGES
+    installed.py --git
 
 PACKAGES is the output of services/cli/release/packages.py. The projects are outside the checkout, and have neither cargo nor
 QMESH_BINARY. This runs on Linux, macOS and Windows, and needs only Python, Node.js and their registries.
+
+With `--git`, the packages are installed from HEAD of this repository. Only those installations see cargo and this environment.
 """
 
 import os
@@ -20,27 +23,39 @@ from programs import ROOT, output, running
 PATH = os.pathsep.join(folder for folder in os.get_exec_path() if not shutil.which("cargo", path=folder))
 CLEAN = {name: value for name, value in os.environ.items() if not name.startswith(("QMESH_", "PYTHONPATH", "NODE_PATH"))} | {"PATH": PATH}
 INSTALL_SECONDS = 300
+BUILD_SECONDS = 3 * 3600
 
 
-def python(packages: Path, project: Path) -> None:
+def python(packages: Path | None, project: Path) -> None:
     save_files("python.md", project)
     scripts = project / ".venv" / ("Scripts" if os.name == "nt" else "bin")
     output([sys.executable, "-m", "venv", "--without-pip", ".venv"], project, CLEAN)
     interpreter = tool("python", str(scripts))
-    [wheel] = packages.glob("qmesh_sdk-*.whl")
-    output([sys.executable, "-m", "pip", "--python", interpreter, "install", "--disable-pip-version-check", wheel], project, CLEAN, INSTALL_SECONDS)
+    install = [sys.executable, "-m", "pip", "--python", interpreter, "install", "--disable-pip-version-check"]
+    if packages:
+        [wheel] = packages.glob("qmesh_sdk-*.whl")
+        output([*install, wheel], project, CLEAN, INSTALL_SECONDS)
+    else:
+        output([*install, f"git+{ROOT.as_uri()}#subdirectory=services/python"], project, os.environ, BUILD_SECONDS)
     with running([interpreter, "shop.py"], project, CLEAN, "running") as shop:
         shop.wait_until_ready()
         expect("120", [tool("qmesh", str(scripts)), "call", "shop.Cart/add", '{"sku":"pear"}', "--by-key", "ada"], project)
         expect("120", [interpreter, "total.py"], project)
 
 
-def node(packages: Path, project: Path) -> None:
+def node(packages: Path | None, project: Path) -> None:
     save_files("typescript.md", project)
     (project / "package.json").write_text('{"type": "module"}')
-    [library], [binary] = packages.glob("qmesh-node-*.tgz"), packages.glob("qmesh-cli-*.tgz")
     flags = ["--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund"]
-    output([tool("npm"), "install", *flags, library, binary, "zod", "typescript", "@types/node@20"], project, CLEAN, INSTALL_SECONDS)
+    if packages:
+        [library], [binary] = packages.glob("qmesh-node-*.tgz"), packages.glob("qmesh-cli-*.tgz")
+        output([tool("npm"), "install", *flags, library, binary], project, CLEAN, INSTALL_SECONDS)
+    else:
+        with tempfile.TemporaryDirectory() as clone:
+            output([tool("git"), "clone", "--quiet", "--depth=1", ROOT.as_uri(), clone], project, CLEAN)
+            output([sys.executable, Path(clone, "services/cli/release/install_npm.py")], project, os.environ, BUILD_SECONDS)
+    output([tool("npm"), "install", *flags, "zod", "typescript", "@types/node@20"], project, CLEAN, INSTALL_SECONDS)
+    output([tool("npm"), "ci", *flags], project, CLEAN, INSTALL_SECONDS)
     qmesh, tsc = (tool(name, str(project / "node_modules/.bin")) for name in ["qmesh", "tsc"])
     # The client imports types that are generated from the running service.
     client = (project / "total.ts").rename(project / "total.later")
@@ -70,7 +85,7 @@ def expect(expected: str, command: list[str | Path], project: Path) -> None:
 
 
 def main() -> None:
-    packages = Path(sys.argv[1]).resolve()
+    packages = None if sys.argv[1] == "--git" else Path(sys.argv[1]).resolve()
     with tempfile.TemporaryDirectory() as first, tempfile.TemporaryDirectory() as second, ThreadPoolExecutor() as pool:
         for job in [pool.submit(python, packages, Path(first)), pool.submit(node, packages, Path(second))]:
             job.result()

@@ -4,8 +4,8 @@
     packages.py [--binary QMESH] [--out DIR]
 
 Writes the wheel `qmesh-sdk`, and the npm packages `@qmesh/node` and `@qmesh/cli-PLATFORM-ARCH`, to DIR (by default
-`target/packages`). Without `--binary`, the binary is built with the `dist` profile. Requires cargo, pip, npm and bash
-(Git's, on Windows), and `strip` on other systems.
+`target/packages`). Without `--binary`, the binary is built with the `dist` profile. Requires pip, npm and bash
+(Git's, on Windows), and `strip` on other systems. With `--binary`, cargo only collects the dependencies' licences.
 """
 
 import argparse
@@ -59,11 +59,11 @@ def main() -> None:
     version = common_version(binary)
     with tempfile.TemporaryDirectory() as folder, ThreadPoolExecutor() as pool:
         work = Path(folder)
-        texts = {name: (ROOT / name).read_text(encoding="utf-8") for name in OWN_LICENCES}
+        texts = own_licences()
         date = commit_date()
-        library, notices = pool.submit(npm_library, texts, work), pool.submit(licences)
+        library = pool.submit(npm_library, texts, work)
         strip(binary, work / "cli/bin" / EXECUTABLE)
-        contents = Contents(work / "cli/bin" / EXECUTABLE, texts | {NOTICES: notices.result()}, date)
+        contents = Contents(work / "cli/bin" / EXECUTABLE, texts | notices(binary), date)
         jobs = [pool.submit(wheel, contents, work), library, pool.submit(npm_binary, contents, version, work)]
         files = [job.result() for job in jobs]
         out.mkdir(parents=True, exist_ok=True)
@@ -75,13 +75,27 @@ def main() -> None:
             print(f"{file.stat().st_size / 1e6:6.1f} MB  {shutil.move(file, out / file.name)}")
 
 
+def own_licences() -> dict[str, str]:
+    return {name: (ROOT / name).read_text(encoding="utf-8") for name in OWN_LICENCES}
+
+
+def notices(binary: Path) -> dict[str, str]:
+    """Returns the licences of the binary's dependencies, which a release's archive and Debian package bring along."""
+    released = binary.parent.parent / "share/doc/qmesh" / NOTICES
+    if released.is_file():
+        return {NOTICES: released.read_text(encoding="utf-8")}
+    if shutil.which("cargo"):
+        return {NOTICES: licences()}
+    print(f"warning: without cargo or {released}, the packages lack the licences of the binary's dependencies: do not distribute them", file=sys.stderr)
+    return {}
+
+
 def common_version(binary: Path) -> str:
     version = run(binary, "--version").split()[1]
     manifest = json.loads((NODE / "package.json").read_bytes())
     stated = {
         "qmesh-sdk": tomllib.loads((PYTHON / "pyproject.toml").read_text(encoding="utf-8"))["project"]["version"],
         manifest["name"]: manifest["version"],
-        **manifest["optionalDependencies"],
     }
     for name, other in stated.items():
         if other != version:
@@ -93,8 +107,9 @@ def wheel(contents: Contents, work: Path) -> Path:
     """Builds the pure wheel with its own backend, and adds the binary and the platform's tag."""
     source = work / "python"
     shutil.copytree(PYTHON / "src", source / "src", ignore=shutil.ignore_patterns("__pycache__", "bin"))
-    shutil.copy(PYTHON / "pyproject.toml", source)
-    shutil.copy(PYTHON / "README.md", source)
+    # Outside the checkout, the hook adds no binary.
+    for name in ["pyproject.toml", "hatch_build.py", "README.md"]:
+        shutil.copy(PYTHON / name, source)
     # The backend finds licence files by their names.
     for name, text in contents.licences.items():
         write(source / name, text)

@@ -17,6 +17,7 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import tarfile
 import tempfile
 from pathlib import Path
@@ -75,6 +76,8 @@ def write(path: Path, text: str, mode: int = 0o644) -> None:
 
 
 def build() -> Path:
+    if not shutil.which("cargo"):
+        sys.exit("error: cargo is not on the PATH: install Rust from https://rustup.rs")
     run("cargo", "build", "--profile", "dist", "--locked", "--package", "qmesh-cli")
     return Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "dist" / EXECUTABLE
 

@@ -19,9 +19,11 @@ export function binary(): string {
       cause ??= error;
     }
   }
-  throw new Error(`the qmesh command is missing: install ${names[0]}, or set QMESH_BINARY to its path`, {
-    cause,
-  });
+  throw new Error(
+    `the qmesh command is missing: install ${names[0]}, which is not on npm, by running ` +
+      "services/cli/release/install_npm.py of qmesh's checkout in this project, or set QMESH_BINARY to its path",
+    { cause },
+  );
 }
 
 function manifestOf(name: string): string {

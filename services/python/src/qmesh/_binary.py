@@ -18,7 +18,10 @@ def path() -> Path:
         return Path(found).absolute()
     bundled = Path(__file__).parent / "bin" / ("qmesh.exe" if os.name == "nt" else "qmesh")
     if not bundled.is_file():
-        raise StartError(f"{bundled} does not exist: install the wheel of qmesh-sdk for this platform, or set QMESH_BINARY to a qmesh binary")
+        raise StartError(
+            f"{bundled} does not exist: set QMESH_BINARY to a qmesh binary, or install this package again "
+            "from qmesh's git repository or from a wheel for this platform; it is not on PyPI"
+        )
     return bundled
 
 
