@@ -10,7 +10,6 @@ import shutil
 import subprocess
 import sys
 import sysconfig
-import tarfile
 import zipfile
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -187,8 +186,7 @@ def test_editable_wheels_and_sdists_build_nothing(user: User, checkout: Path) ->
     build(checkout / "services/python", "--target=wheel:editable", "--hooks-only")
     build(checkout / "services/python", "--target=sdist")
     [sdist] = user.home.glob("*.tar.gz")
-    with tarfile.open(sdist) as packed:
-        packed.extractall(user.project, filter="data")
+    user.run("tar", "-xf", sdist)
     [unpacked] = user.project.iterdir()
     build(unpacked, "--target=wheel")
     [wheel] = user.home.glob("*.whl")
