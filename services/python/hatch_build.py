@@ -19,7 +19,9 @@ class BinaryHook(BuildHookInterface):  # type: ignore[type-arg]
         if version == "editable" or not provider.is_file():
             return
         self.work = tempfile.TemporaryDirectory()
-        binary = runpy.run_path(str(provider))["provide"](self.metadata.version, Path(self.work.name))
+        provide = runpy.run_path(str(provider))["provide"]
+        # Scripts without cargo have always got the package alone.
+        binary = provide(self.metadata.version, Path(self.work.name), is_optional=True)
         if binary is None:
             return
         name = "qmesh.exe" if os.name == "nt" else "qmesh"

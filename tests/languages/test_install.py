@@ -166,11 +166,11 @@ def test_pip_takes_a_given_binary(user: User, pip: list[str], url: str, launcher
 
 
 def test_pip_names_the_remedies_without_cargo(user: User, pip: list[str], url: str) -> None:
-    assert re.search("(?s)cargo is not on the PATH.*rustup.*QMESH_BINARY", user.error_of(*pip, url))
+    assert re.search("(?s)cargo is not on the PATH.*rustup.*QMESH_BINARY", user.error_of(*pip, url, QMESH_BUILD="release"))
 
 
-def test_pip_can_leave_the_binary_out(user: User, pip: list[str], url: str, launcher: Path) -> None:
-    user.run(*pip, url, QMESH_BUILD="none")
+def test_pip_leaves_the_binary_out_without_cargo(user: User, pip: list[str], url: str, launcher: Path) -> None:
+    user.run(*pip, url)
     assert "QMESH_BINARY" in user.error_of(".venv/bin/qmesh", "--version")
     assert user.run(".venv/bin/qmesh", "--version", QMESH_BINARY=str(launcher)).startswith("qmesh ")
 

@@ -18,13 +18,19 @@ NO_CARGO = (
 )
 
 
-def provide(version: str, work: Path) -> Path | None:
-    """Returns a binary of this version, or None if the user wants none. A new one is put below `work`."""
+def provide(version: str, work: Path, *, is_optional: bool = False) -> Path | None:
+    """Returns a binary of this version, or None if the user wants none. A new one is put below `work`.
+
+    With `is_optional`, a user who has set neither variable and has no cargo gets none.
+    """
     given = os.environ.get("QMESH_BINARY")
     build = os.environ.get("QMESH_BUILD") or None
     if build not in (None, "release", "debug", "none"):
         sys.exit(f"error: QMESH_BUILD is {build!r}, but must be release, debug or none")
     if build == "none":
+        return None
+    if is_optional and not (given or build or shutil.which("cargo")):
+        print("warning: cargo is not on the PATH, so the package needs QMESH_BINARY when it runs", file=sys.stderr)
         return None
     if given and build:
         sys.exit(f"error: QMESH_BUILD={build} asks for a build, but QMESH_BINARY names a binary: unset one")
