@@ -48,6 +48,11 @@ def post(port: int, path: str, body: object = None, **headers: str) -> Any:
         return json.load(response)
 
 
+def command(data_dir: Path, *arguments: str) -> str:
+    """Runs `qmesh`, and returns its output."""
+    return subprocess.check_output([os.environ["QMESH_BINARY"], *arguments, f"--data-dir={data_dir}"], text=True, timeout=PATIENCE_SECONDS)
+
+
 def is_running(pid: int) -> bool:
     """A zombie does not count, because reaping an orphan is up to the system."""
     state = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True).stdout.strip()

@@ -205,7 +205,8 @@ def test_an_eviction_runs_finally_blocks_without_noise(caplog: pytest.LogCapture
     async def months(flow: qmesh.Flow) -> AsyncIterator[None]:
         try:
             while True:
-                yield await flow.sleep("month", 1)
+                await flow.sleep("month", 1)
+                yield
         finally:
             left.append("generator")
 

@@ -17,6 +17,8 @@ from ._streams import Inflow, Outflow
 
 Duration: TypeAlias = float | timedelta
 Options: TypeAlias = dict[str, Any] | None
+#: The key of the metadata that says to whom an idempotency key belongs.
+SCOPE = "idempotency-scope"
 
 
 @dataclass(slots=True)
@@ -127,6 +129,9 @@ def _begin(connection: Connection, request: Request, streams: Options) -> tuple[
         raise Failure(Code.CANCELLED, "the turn that makes this call was cancelled", "not_sent", "cancelled")
     if invocation is not None and not invocation.is_answered and invocation.connection is connection:
         parent = invocation.frame.id
+    elif invocation is not None and invocation.offer.key_scope and options and "idempotency_key" in options:
+        # The node cannot tell the handler of a thread that has its own event loop, or that has outlived its connection.
+        options = {**options, "metadata": {SCOPE: invocation.offer.key_scope, **options.get("metadata", {})}}
     tracing = _tracing.active()
     trace = tracing.carrier(invocation.context() if invocation else None) if tracing else None
     if not trace and parent is None:

@@ -4,7 +4,7 @@ import functools
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from typing import Any, TypedDict, TypeVar, Unpack, overload
 
-from ._calls import Duration, Options, Request, call, milliseconds, stream, unsendable
+from ._calls import SCOPE, Duration, Options, Request, call, milliseconds, stream, unsendable
 from ._codec import UNTYPED
 from ._contract import Contract, Method, contract_of
 from ._errors import InvalidValueError
@@ -129,7 +129,7 @@ def sent_options(options: Mapping[str, Any]) -> dict[str, Any]:
     if "metadata" in sent:
         sent["metadata"] = dict(sent["metadata"])
     if "idempotency_scope" in sent:
-        sent.setdefault("metadata", {})["idempotency-scope"] = sent.pop("idempotency_scope")
+        sent.setdefault("metadata", {})[SCOPE] = sent.pop("idempotency_scope")
     return sent
 
 

@@ -31,6 +31,8 @@ class Offer:
     #: What must succeed once before it gets calls.
     warm_up: Callable[[], Awaitable[object]] | None = None
     is_warm = False
+    #: The scope that the node gives to the idempotency keys of its handlers' calls, if that is not the node.
+    key_scope: str | None = None
 
     def invoke(self, connection: Connection, frame: _frames.Invoke) -> None:
         invocation = connection.invocations[frame.id] = Invocation(connection, frame, self)

@@ -114,6 +114,8 @@ class ConsumerOffer(Offer):
             raise DefinitionError(f"{function.__qualname__} must take one parameter, a qmesh.{consumer.kind.__name__}") from None
         self.operation, self.arguments, self.module = consumer.operation, consumer.arguments, function.__module__
         self._function, self._source = function, consumer.source
+        if consumer.operation == "consume":
+            self.key_scope = f"mailbox/{consumer.source}"
         self._decode: Callable[[msgspec.Raw], Any] = msgspec.msgpack.Decoder(consumer.kind).decode
 
     def name(self, frame: _frames.Invoke) -> str:

@@ -15,7 +15,7 @@ from ._errors import Failure, InvalidValueError, RunError, ServiceError, marked
 from ._run_values import JsonType, incoming_type, outgoing_type
 
 T = TypeVar("T")
-Output = TypeVar("Output")
+Output_co = TypeVar("Output_co", covariant=True)
 RunStatus = Literal[
     "running",
     "waiting",
@@ -57,7 +57,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     untaken_signals: dict[str, int] = {}
 
 
-class Run(Generic[Output]):
+class Run(Generic[Output_co]):
     """A handle to one run. Dropping it does not affect the run."""
 
     def __init__(self, workflow: str, id: str, output: JsonType) -> None:
@@ -75,9 +75,9 @@ class Run(Generic[Output]):
         """The run's ordinary client, for `flow.call` and `after_commit`. It also has `terminate`, `retry` and `skip`."""
         return client(self.workflow, key=self.id)
 
-    async def result(self, *, timeout: Duration | None = None) -> Output:
+    async def result(self, *, timeout: Duration | None = None) -> Output_co:
         """Waits for the run's output, through crashes and while it is blocked. Any other end raises `RunError`."""
-        return cast(Output, await self._wait(self._output, timeout, progress=False))
+        return cast(Output_co, await self._wait(self._output, timeout, progress=False))
 
     @overload
     async def progress(self, hint: type[T], *, timeout: Duration | None = None) -> T: ...

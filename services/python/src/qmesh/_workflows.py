@@ -17,7 +17,7 @@ from ._runs import Run, RunOptions, encoded, run_options, signal_of
 from ._shapes import Definitions, Schema
 
 Input = TypeVar("Input")
-Output = TypeVar("Output")
+Output_co = TypeVar("Output_co", covariant=True)
 
 
 @dataclass(frozen=True)
@@ -91,11 +91,11 @@ class Definition:
         }
 
 
-class Workflow(Generic[Input, Output]):
+class Workflow(Generic[Input, Output_co]):
     """Starts runs. `@qmesh.workflow` returns one, and the constructor declares one that another program serves."""
 
     @overload
-    def __init__(self, name: str, input: type[Input], output: type[Output]) -> None: ...
+    def __init__(self, name: str, input: type[Input], output: type[Output_co]) -> None: ...
     @overload
     def __init__(
         self: "Workflow[Any, Any]", name: str, input: object = ..., output: object = ...
@@ -122,11 +122,11 @@ class Workflow(Generic[Input, Output]):
             return self._definition.output
         return outgoing_type(self._hints[1], f"{self.name}, output", is_trusted=False)
 
-    def run(self, id: str) -> Run[Output]:
+    def run(self, id: str) -> Run[Output_co]:
         """Returns the handle of a run, without starting it."""
         return Run(self.name, id, self._output)
 
-    async def start(self, id: str, input: Input, **options: Unpack[RunOptions]) -> Run[Output]:
+    async def start(self, id: str, input: Input, **options: Unpack[RunOptions]) -> Run[Output_co]:
         """Starts a run, unless it exists, and returns once it is stored. It fails if the run has another input."""
         return await self._start(id, input, {}, options)
 
@@ -138,13 +138,13 @@ class Workflow(Generic[Input, Output]):
         value: object = None,
         hint: object = None,
         **options: Unpack[RunOptions],
-    ) -> Run[Output]:
+    ) -> Run[Output_co]:
         """Stores a signal. The same commit first starts a run, if none has this id or that one has ended."""
         return await self._start(id, input, {"signal": signal_of(name, value, hint)}, options)
 
     async def _start(
         self, id: str, input: Input, further: dict[str, Any], options: RunOptions
-    ) -> Run[Output]:
+    ) -> Run[Output_co]:
         run = self.run(id)
         arguments = {"type": self._input.text, "input": encoded(self._input, input), **further}
         await run._operate("start_run", arguments, run_options(options))
@@ -154,10 +154,10 @@ class Workflow(Generic[Input, Output]):
 class _Decorator(Protocol):
     @overload
     def __call__(
-        self, function: Callable[[Flow, Input], Awaitable[Output]], /
-    ) -> Workflow[Input, Output]: ...
+        self, function: Callable[[Flow, Input], Awaitable[Output_co]], /
+    ) -> Workflow[Input, Output_co]: ...
     @overload
-    def __call__(self, function: Callable[[Flow], Awaitable[Output]], /) -> Workflow[None, Output]: ...
+    def __call__(self, function: Callable[[Flow], Awaitable[Output_co]], /) -> Workflow[None, Output_co]: ...
 
 
 def workflow(
