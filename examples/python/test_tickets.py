@@ -22,4 +22,5 @@ async def test_tickets_are_assigned_and_found(qmesh_node: TemporaryNode) -> None
         assert await qmesh.find(Ticket, "owner", "ada").page(1, after="a") == ["b"]
 
         await qmesh_node.run_reminder(Ticket, "b", Ticket.mark_overnight)
+        assert await qmesh.client(Ticket, key="b").labels() == ["overnight"]
         assert await qmesh.find(Ticket, "tags", "overnight").page(10) == ["b"]

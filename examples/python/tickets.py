@@ -27,6 +27,10 @@ class Ticket:
     async def mark_overnight(self) -> None:
         self.tags = ["overnight"]
 
+    @qmesh.reads
+    async def labels(self) -> list[str]:
+        return self.tags
+
 
 @qmesh.service("desk.Answers")
 class Answers:

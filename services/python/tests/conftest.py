@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from qmesh import _blocking, _settings
 from qmesh.testing import TemporaryNode, temporary_node
 from support import Site
 
@@ -26,16 +25,6 @@ def site() -> Iterator[Site]:
         made = Site(Path(directory))
         yield made
         made.close()
-
-
-@pytest.fixture
-def caller(site: Site) -> Iterator[None]:
-    """Lets this process call the site's services through a node of its own."""
-    before = _settings.current
-    _settings.current = _settings.Settings((f"--data-dir={site.directory / 'data'}",), "caller", 0, is_pinned=True)
-    yield
-    _blocking.leave()
-    _settings.current = before
 
 
 @pytest.fixture(autouse=True)

@@ -169,7 +169,7 @@ async def test_a_warm_up_is_retried_and_precedes_all_calls_once(qmesh_node: Temp
 
 async def test_an_older_node_is_named_with_a_remedy(qmesh_node: TemporaryNode) -> None:
     async with qmesh.serve(OldPerson):
-        (await _worker.current().connect()).attachment.welcome.features = frozenset()
+        (await _worker.current().connect()).attachment.welcome.features = ()
         for served, feature in [(relay, "workflows"), (Person, "indexes"), (Account, "error_data")]:
             with pytest.raises(qmesh.StartError, match=f"`{feature}`; stop all processes"):
                 async with qmesh.serve(served):

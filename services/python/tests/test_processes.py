@@ -9,13 +9,24 @@ import socket
 import subprocess
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import qmesh
-from qmesh import _binary, _blocking
+from qmesh import _binary, _blocking, _settings
 from support import EXAMPLES, PATIENCE_SECONDS, PROGRAMS, Site, free_port, is_running, line_of, post, until
 from worker import LEASE_SECONDS, Counter, Process
+
+
+@pytest.fixture
+def caller(site: Site) -> Iterator[None]:
+    """Lets this process call the site's services through a node of its own."""
+    before = _settings.current
+    _settings.current = _settings.Settings((f"--data-dir={site.directory / 'data'}",), "caller", 0, is_pinned=True)
+    yield
+    _blocking.leave()
+    _settings.current = before
 
 
 def succeeds(call: object) -> bool:

@@ -200,8 +200,6 @@ async def test_repaired_code_continues_a_blocked_run_without_repeating_logs(
             detail = (await reach(run, "blocked")).detail
             assert "ZeroDivisionError" in detail and "test_workflows.py" in detail
         async with qmesh.serve(define(2)):
-            if (await run.status()).status == "blocked":
-                await run.client.retry()
             assert await run.result(timeout=20) == 3
     assert caplog.messages.count("the run begins") == 1
 
@@ -217,23 +215,24 @@ async def test_a_result_that_would_change_blocks_the_run(node: TemporaryNode) ->
 
 
 async def test_a_schedule_starts_limited_runs_that_restart(node: TemporaryNode) -> None:
-    daily = qmesh.Schedule("daily", "0 3 * * *", 2)
+    often = qmesh.Schedule("often", "* * * * * *", 2)
 
-    @qmesh.workflow("test.Daily", schedules=[daily], operations_max=10, retention=timedelta(days=9))
+    @qmesh.workflow("test.Often", schedules=[often], operations_max=10, retention=timedelta(days=9))
     async def function(flow: qmesh.Flow, left: int) -> None:
         while left and not flow.is_long():
             await flow.with_policy(limits=[qmesh.Limit("all", concurrency=1)]).step("work", asyncio.sleep, 0)
         if left:
             flow.restart(left - 1)
 
-    async def completed() -> int:
-        return len(await qmesh.find(function, "status", "completed").page(10))
+    completed = qmesh.find(function, "status", "completed")
+
+    async def has_completed() -> bool:
+        return bool(await completed.page(1))
 
     async with qmesh.serve(function):
-        await node.skip_time(timedelta(days=1))
-        await eventually(completed, 1)
-        [id] = [id async for id in qmesh.find(function, "status", "completed")]
-        assert id.startswith("daily/") and (await function.run(id).status()).restarts == 2
+        await eventually(has_completed, True)
+        [id] = await completed.page(1)
+        assert id.startswith("often/") and (await function.run(id).status()).restarts == 2
 
 
 async def test_an_export_replays_only_with_the_same_operations(node: TemporaryNode) -> None:
@@ -247,26 +246,28 @@ async def test_an_export_replays_only_with_the_same_operations(node: TemporaryNo
 
     async with qmesh.serve(served := define("old")):
         await reach(await served.start("e", None), "waiting")
-        exported = await asyncio.to_thread(command, node.data_dir, "workflow", "export", "test.Exported")
+        exported = await asyncio.to_thread(command, node.data_dir, "workflow", "export", "test.Exported", "e")
     assert await node.replay_runs(served, exported) == 1
     with pytest.raises(qmesh.ServiceError, match="old"):
         await node.replay_runs(define("new"), exported)
 
 
-@pytest.mark.usefixtures("caller")
 @pytest.mark.parametrize("victim", ["worker", "node"])
-def test_a_run_survives_a_kill_and_repeats_only_its_running_step(site: Site, victim: str) -> None:
+def test_a_run_survives_a_kill_and_repeats_only_its_running_step(
+    node: TemporaryNode, site: Site, victim: str
+) -> None:
+    site.environment["QMESH_DATA_DIR"] = str(node.data_dir)
     worker = site.start(PROGRAMS / "runner.py")
-    node = int(line_of(worker))
-    run = qmesh.wait(relay.start("k", None))
+    pid = int(line_of(worker))
+    run = qmesh.wait(relay.start(victim, None))
     assert [line_of(worker), line_of(worker)] == ["first", "holding"]
     if victim == "worker":
         successor = site.start(PROGRAMS / "runner.py")
-        assert int(line_of(successor)) == node
+        assert int(line_of(successor)) == pid
         worker.kill()
         worker = successor
     else:
-        os.kill(node, signal.SIGKILL)
+        os.kill(pid, signal.SIGKILL)
     assert line_of(worker) == "holding"
     (site.directory / "release").touch()
     assert qmesh.wait(run.result(timeout=30)) == ["first", "second"]

@@ -116,6 +116,8 @@ async def run_attempt(invocation: Invocation, sent: _events.Attempted, step: Ste
     except Error as error:
         raise Error(Code.FAILED_PRECONDITION, error.message) from error
     except Exception as error:
+        if running.is_cancelled:
+            raise asyncio.CancelledError from error
         name = invocation.offer.name(invocation.frame)
         logger.warning("attempt %d of %s raised an exception", sent.number, name, exc_info=error)
         await running._flush()

@@ -12,13 +12,13 @@ STREAM_CREDIT = 32
 NIL = Raw(b"\xc0")
 
 
-class Welcomed(Struct):
+class Welcomed(Struct, omit_defaults=True):
     node: str
     frame_bytes_max: int
     #: Whether the node reads `LOG`.
     logs: bool = False
     #: What the node has beyond version 1 of the protocol.
-    features: frozenset[str] = frozenset()
+    features: tuple[str, ...] = ()
 
 
 class Welcome(Struct, array_like=True, tag=WELCOME):

@@ -1,6 +1,7 @@
 """A step's function with its arguments, their fingerprint, and the type of its result."""
 
 import collections.abc
+import contextlib
 import copy
 import dataclasses
 import datetime
@@ -25,7 +26,8 @@ from ._run_values import RecordedCodec, recorded_codec
 if TYPE_CHECKING:
     from ._attempts import Attempt
 
-_IMMUTABLE = (
+_SIMPLE = frozenset((str, int, float, bool, types.NoneType, bytes))
+_SCALARS = (
     str,
     int,
     float,
@@ -61,15 +63,14 @@ class Step:
         self.function = function
         #: None for a compensation, whose result is dropped.
         self.codec = _result_codec(function) if has_result else None
+        is_simple = _SIMPLE.issuperset(map(type, (*args, *kwargs.values())))
         #: None unless there are arguments, and all of them are data.
-        self.fingerprint = _fingerprint(args, kwargs)
+        self.fingerprint = _fingerprint(args, kwargs, is_simple=is_simple)
         #: The result that this process has sent, which needs no check when it returns.
         self.sent: msgspec.Raw | None = None
         self.is_cancelled = False
         self.attempt: Attempt | None = None
-        self._is_copied = self.fingerprint is not None and not all(
-            isinstance(each, _IMMUTABLE) for each in (*args, *kwargs.values())
-        )
+        self._is_copied = not is_simple and self.fingerprint is not None
         self._arguments = args, kwargs
         self._arguments = self.arguments()
 
@@ -118,11 +119,15 @@ def _codec_of(annotation: Any, module: str | None) -> RecordedCodec:
     return recorded_codec(hint, "the result of a step")
 
 
-def _fingerprint(args: tuple[Any, ...], kwargs: dict[str, Any]) -> msgspec.Raw | None:
+def _fingerprint(args: tuple[Any, ...], kwargs: dict[str, Any], *, is_simple: bool) -> msgspec.Raw | None:
     if not args and not kwargs:
         return None
     arguments = [args, dict(sorted(kwargs.items()))]
     try:
+        if is_simple:
+            # Only `plain` writes integers beyond 64 bits.
+            with contextlib.suppress(OverflowError):
+                return msgspec.Raw(_encode(arguments))
         return msgspec.Raw(_encode(plain(arguments, is_whole=True))) if _is_data(arguments) else None
     except (TypeError, ValueError, NameError, RecursionError):
         # Such as a dict with tuples as its keys, or a list that contains itself.
@@ -131,7 +136,7 @@ def _fingerprint(args: tuple[Any, ...], kwargs: dict[str, Any]) -> msgspec.Raw |
 
 def _is_data(value: Any) -> bool:
     """`plain` takes more, depending on the imported modules, and would use up an iterator."""
-    if isinstance(value, _IMMUTABLE):
+    if isinstance(value, _SCALARS):
         return True
     if isinstance(value, list | tuple | set | frozenset):
         return all(map(_is_data, value))

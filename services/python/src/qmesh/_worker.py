@@ -86,7 +86,7 @@ class Worker:
         """Repeats an offer's warm-up until it succeeds, and then lets the node send calls."""
         offer = self.offers[number]
         backoff = BACKOFF_SECONDS_MIN
-        while offer.warm_up is not None and not offer.is_warm:
+        while offer.warm_up is not None and not offer.is_warm and number in self.offers:
             try:
                 await offer.warm_up()
                 offer.is_warm = True
@@ -99,9 +99,9 @@ class Worker:
             connection.warming.remove(number)
             try:
                 await _operate(connection, "ready", {"offer": number})
-            except Failure:
+            except Failure as failure:
                 if connection.is_open:
-                    raise
+                    raise StartError(f"the node has rejected an offer from {offer.module}: {failure.message}") from None
 
     async def lend(self, offer: Offer, operation: str, **arguments: Any) -> Any:
         """Runs an operation during which the node invokes an offer, and returns its encoded value."""
