@@ -191,5 +191,6 @@ def test_a_mark_in_the_wrong_place_is_refused() -> None:
         define(qmesh.entity("test.Marked"), qmesh.warm_up)
     with pytest.raises(qmesh.DefinitionError, match="such as a dataclass"):
         qmesh.raises(KeyError)
-    with pytest.raises(qmesh.DefinitionError, match="a list of fields"):
-        qmesh.entity("test.Marked", indexes="owner")
+    for indexes in ("owner", ["address.city"]):
+        with pytest.raises(qmesh.DefinitionError, match="a list of fields, or a dict"):
+            qmesh.entity("test.Marked", indexes=indexes)

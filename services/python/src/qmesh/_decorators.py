@@ -43,7 +43,7 @@ def entity(
     if exclusive_timeout is not None:
         limits["exclusive_timeout_ms"] = milliseconds(exclusive_timeout)
     paths = dict(indexes) if isinstance(indexes, Mapping) else {path: path for path in indexes}
-    if isinstance(indexes, str) or not all(isinstance(path, str) for path in paths.values()):
+    if isinstance(indexes, str) or not all(isinstance(index, str) and "." not in index and isinstance(path, str) for index, path in paths.items()):
         raise DefinitionError(f'{name}: `indexes` is a list of fields, or a dict such as {{"city": "address.city"}}')
     return _marking(name, limits=limits, version=version, migrations=migrations, indexes=paths)
 
