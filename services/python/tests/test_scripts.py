@@ -65,3 +65,15 @@ def test_a_pipeline_ends_while_the_node_stays_for_another_process(site: Site, sc
     # The node survives that nobody reads its log.
     assert site.worker("--name=shared")[1] == node
     assert other.poll() is None
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux opens the pipe of another process")
+def test_a_process_that_serves_goes_on_showing_the_log_of_a_shared_node(site: Site) -> None:
+    with start_in_pipeline(site, SERVE, QMESH_NAME="shared") as first:
+        while (line := line_of(first)) != "result":
+            assert line
+        with start_in_pipeline(site, SERVE, QMESH_NAME="shared") as second:
+            while (line := line_of(second)) != "result":
+                assert line
+            first.communicate("\n", timeout=PATIENCE_SECONDS)
+            assert "stopping" in second.communicate("\n", timeout=PATIENCE_SECONDS)[0]

@@ -13,7 +13,7 @@ from typing import IO
 
 import msgspec
 
-from . import _binary, _frames, _node_log
+from . import _binary, _frames, _left_state, _node_log
 from ._errors import StartError
 from ._settings import Settings
 
@@ -34,6 +34,8 @@ _sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
 _logs: weakref.WeakSet[IO[bytes]] = weakref.WeakSet()
 #: The threads that wait for the nodes that this process has started, by process id.
 _reapers: dict[int, threading.Thread] = {}
+#: The process ids of the nodes that others have started, and whose logs this process relays.
+_joined: set[int] = set()
 
 
 class Address(msgspec.Struct):
@@ -88,17 +90,22 @@ class Attachment:
 
 def attach(settings: Settings, known: Address | None = None) -> Attachment:
     """Tries a `known` address first, which saves running `qmesh host`."""
+    _left_state.check(settings)
     problem = ""
     for attempt in range(ATTEMPTS_MAX):
         address = known if known and attempt == 0 else _run_host(settings)
         try:
-            return _greet(address, settings)
+            attachment = _greet(address, settings)
         except ConnectionError as error:
             problem = str(error)
         except FileNotFoundError:
             problem = f"{address.unix} does not exist"
         except (OSError, msgspec.MsgspecError) as error:
             raise StartError(f"the node with the process id {address.pid} does not answer as a host: {error}") from None
+        else:
+            if not settings.is_quiet():
+                _join_log(address)
+            return attachment
         time.sleep(0.02 * attempt)
     raise StartError(f"the node does not accept workers: {problem}")
 
@@ -117,11 +124,27 @@ def _run_host(settings: Settings) -> Address:
         reaper.join(EXIT_SECONDS)
         raise StartError(f"`qmesh host` exited with status {process.wait()}; it has written the reason to standard error")
     try:
-        return msgspec.json.decode(line, type=Address)
+        address = msgspec.json.decode(line, type=Address)
     except msgspec.MsgspecError:
         process.kill()
         process.wait()
         raise StartError(f"{command[0]} did not print the address of a node; is it a qmesh binary of this package's version?") from None
+    if process.stderr is not None and address.pid == process.pid and address.unix:
+        _node_log.share(process.stderr, address.unix)
+    return address
+
+
+def _join_log(address: Address) -> None:
+    """Relays the log of a node that may outlive the process which started it."""
+
+    def relay(log: IO[bytes]) -> None:
+        _node_log.relay(log)
+        _joined.discard(address.pid)
+
+    if address.unix and address.pid not in _reapers and address.pid not in _joined and (log := _node_log.join(address.pid, address.unix)):
+        _joined.add(address.pid)
+        _logs.add(log)
+        threading.Thread(target=relay, args=[log], name="qmesh-log", daemon=True).start()
 
 
 def _spawn(command: list[str], settings: Settings) -> "subprocess.Popen[bytes]":
@@ -177,6 +200,7 @@ def _receive(connected: socket.socket, length: int) -> bytes:
 def _after_fork() -> None:
     """Closes the child's copies of the connections and logs. Their descriptors stay taken, because inherited objects still own them."""
     _reapers.clear()
+    _joined.clear()
     descriptors = [each.fileno() for each in _sockets if each.fileno() >= 0]
     descriptors += [each.fileno() for each in _logs if not each.closed]
     _sockets.clear()

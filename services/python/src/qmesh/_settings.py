@@ -3,10 +3,11 @@
 import os
 import re
 import sys
+import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Literal, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 Setting: TypeAlias = str | int | float | bool | os.PathLike[str] | Sequence[str] | None
 #: A caller has served nothing, a provider has entered `serve`, and a server does nothing but `run`.
@@ -23,9 +24,15 @@ class Settings:
     #: A test's node ignores the settings of the program and of the environment.
     is_pinned: bool = False
     role: Role = "caller"
+    #: The flags of the last call that set any.
+    last_flags: tuple[str, ...] = field(default=(), compare=False)
+
+    def name(self) -> str:
+        """The node's name, unless a setting or a certificate has one."""
+        return self.default_name or name_of("__main__")
 
     def command(self) -> list[str]:
-        return ["host", f"--default-name={self.default_name or name_of('__main__')}", *self.flags]
+        return ["host", f"--default-name={self.name()}", *self.flags]
 
     def environment(self) -> dict[str, str]:
         return {name: value for name, value in os.environ.items() if not (self.is_pinned and name.startswith("QMESH_"))}
@@ -35,9 +42,27 @@ class Settings:
             return self.linger_ms
         return SUPERVISED_LINGER_MS if _is_supervised() else 0
 
-    def value_of(self, flag: str) -> str | None:
-        words = _by_flag(self.flags).get(flag, [])
-        return words[-1].removeprefix(f"{flag}=") if words else None
+    def effective(self, name: str) -> str | None:
+        """A setting from the flags, the environment or the file."""
+        value = self._given(name) or (self.file() or {}).get(name)
+        return None if value is None else str(value)
+
+    def file(self) -> dict[str, Any] | None:
+        """The settings of the file, or None if only the node can read it."""
+        path = Path(self._given("config") or "qmesh.toml")
+        if not path.exists():
+            return {}
+        try:
+            # Reading a pipe would leave nothing for the node.
+            return tomllib.loads(path.read_text(encoding="utf-8")) if path.is_file() else None
+        except (OSError, ValueError):
+            # The node explains what is wrong with the file.
+            return None
+
+    def _given(self, name: str) -> str | None:
+        flag = _flag_of(name)
+        words = _by_flag(self.flags).get(flag)
+        return words[-1].removeprefix(f"{flag}=") if words else self.environment().get(f"QMESH_{name.upper()}")
 
     def has_successors(self) -> bool:
         """Whether this process is one of a pool or of a supervisor, whose other processes go on using its node."""
@@ -63,8 +88,9 @@ def configure(*, flags: Sequence[str] = (), linger_ms: int | None = None, **sett
         return
     # An empty list has no flag, but still replaces the earlier values.
     replaced: dict[str, list[str]] = {_flag_of(name): [] for name, value in settings.items() if value is not None}
-    merged = _by_flag(current.flags) | replaced | _by_flag([*flags_of(settings), *flags])
-    current = replace(current, flags=tuple(word for words in merged.values() for word in words))
+    given = (*flags_of(settings), *flags)
+    merged = _by_flag(current.flags) | replaced | _by_flag(given)
+    current = replace(current, flags=tuple(word for words in merged.values() for word in words), last_flags=given or current.last_flags)
     if linger_ms is not None:
         current = replace(current, linger_ms=linger_ms)
 
