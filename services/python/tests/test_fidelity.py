@@ -2,12 +2,11 @@
 
 import html
 import uuid
-from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, make_dataclass
 from datetime import datetime
 from decimal import Decimal
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NamedTuple
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -97,10 +96,36 @@ class Site(pydantic.BaseModel):
     drafts: set[Draft] = set()
     comments: list[Comment] = []
     extra: dict[Any, Any] = {}
+    logins: list[Login] = []
 
 
 class Scaled(pydantic.BaseModel):
     count: Annotated[int, pydantic.AfterValidator(lambda count: count // 10), pydantic.PlainSerializer(lambda count: count * 10)]
+
+
+class Masked(pydantic.BaseModel):
+    password: Annotated[str, pydantic.PlainSerializer(lambda _: "***")]
+
+
+class Growing(pydantic.BaseModel):
+    marks: Annotated[list[int], pydantic.AfterValidator(lambda marks: [*marks, 0])]
+    cents: Annotated[int, pydantic.AfterValidator(lambda cents: cents // 10)]
+    tags: Annotated[list[str], pydantic.BeforeValidator(lambda tags: tags.split(",") if isinstance(tags, str) else tags)]
+    name: Annotated[str, pydantic.WrapValidator(lambda name, handler: f"{handler(name)}!")]
+    runs: int = 0
+
+    @pydantic.model_validator(mode="after")
+    def count(self) -> "Growing":
+        self.runs += 1
+        return self
+
+
+class Point(NamedTuple):
+    x: int
+
+
+class Size(NamedTuple):
+    width: int
 
 
 class Paint(pydantic.BaseModel, use_enum_values=True):
@@ -121,6 +146,8 @@ EVERYWHERE: list[tuple[Any, Any]] = [
     (Draft | Sent, Sent(id="a")),
     (Sent | Draft, Draft(id="a")),
     (list[Pending] | list[Paid], [Paid("a", 5)]),
+    (dict[int, str] | dict[str, str], {1: "a"}),
+    (dict[int, str] | dict[str, str], {"a": "a"}),
     (bytes | str, "abcd"),
     (bytes | str, b"abcd"),
     (pydantic.HttpUrl, URL),
@@ -134,6 +161,10 @@ IN_STATE: list[tuple[Any, Any]] = [
     (Site, Site(url=URL, comments=[Comment(text="a&b")], extra={"a": [1, {2: b"b"}]})),
     (Annotated[int, pydantic.AfterValidator(lambda count: count * 100)], 1),
     (Decimal, sum([])),
+    (Annotated[str, pydantic.AfterValidator(uuid.UUID)], uuid.UUID(int=1)),
+    (Annotated[str, pydantic.WrapValidator(lambda id, handler: uuid.UUID(handler(id)))], uuid.UUID(int=1)),
+    (Growing, Growing.model_validate({"marks": [], "cents": 50, "tags": "a,b", "name": "a"})),
+    (Site, Site(url=URL, logins=[Login(name="a", digest="x")])),
 ]
 REFUSED: list[tuple[Any, Any, str]] = [
     (Deposit | Withdrawal, Withdrawal(5), "value: .*Withdrawal.*Deposit.*Literal"),
@@ -141,9 +172,15 @@ REFUSED: list[tuple[Any, Any, str]] = [
     (str | uuid.UUID, uuid.uuid4(), "value: .*UUID.*str"),
     (list[uuid.UUID] | list[str], [str(uuid.uuid4())], r"value\[0\]: .*str.*UUID"),
     (Doubling, Doubling(1), "value.count: .*__post_init__"),
+    (dict[int, str] | dict[str, str], {"1": "a"}, r"value\['1'\]: .*str.*int"),
+    (dict[str, str] | dict[int, str], {1: "a"}, r"value\[1\]: .*int.*str"),
+    (Point | Size, Size(1), "value: .*Size.*Point"),
+    (tuple[Deposit | Withdrawal, Draft], (Withdrawal(5), Draft(id="a")), r"value\[0\]: .*Withdrawal"),
 ]
 REFUSED_IN_STATE: list[tuple[Any, Any, str]] = [
     (dict, {1: 2}, "value: .*key"),
+    (Masked, Masked(password="x"), "value.password: .*serializer"),
+    (Site, Site(url=URL, extra={"a": {1, 2}}), r"value.extra\['a'\]: .*set"),
     (dict[str, Any], {"a": Decimal(1)}, r"value\['a'\]: .*Decimal.*declare"),
     (dict[str, Any], {"a": 2**70}, r"value\['a'\]: .*int.*declare"),
     (Site, Site(url=URL, extra={1: 2}), "value.extra: .*key"),
@@ -246,8 +283,8 @@ class Profile:
     async def login(self, login: Login) -> tuple[str, Login]:
         return login.digest, login
 
-    async def urgent(self) -> Pending:
-        return Urgent("a", 1)
+    async def withdrawal(self) -> Deposit | Withdrawal:
+        return Withdrawal(5)
 
 
 async def test_defaults_and_hidden_fields() -> None:
@@ -260,7 +297,7 @@ async def test_defaults_and_hidden_fields() -> None:
         assert await profile.login(Login(name="a", digest="x")) == ("x", Login(name="a"))
 
 
-@pytest.mark.parametrize(("method", "words"), [("visit", "visits: .*type hint"), ("withdraw", "last: .*Withdrawal"), ("urgent", "result.*Urgent")])
+@pytest.mark.parametrize(("method", "words"), [("visit", "visits: .*type hint"), ("withdraw", "last: .*Withdrawal"), ("withdrawal", "result.*Withdrawal")])
 async def test_a_turn_that_would_lose_something_fails(method: str, words: str) -> None:
     async with qmesh.serve(Profile):
         await qmesh.client(Profile, key="b").get_token()
@@ -268,10 +305,18 @@ async def test_a_turn_that_would_lose_something_fails(method: str, words: str) -
             await qmesh.client("test.Profile", key="b")[method]()
 
 
-def test_a_default_that_would_not_reload_is_refused() -> None:
-    counts = make_dataclass("Counts", [("counts", dict[str, int], field(default_factory=lambda: defaultdict(int)))])
-    with pytest.raises(qmesh.DefinitionError, match=r"counts: .*defaultdict"):
-        contract_of(qmesh.entity("test.Counts")(counts)).describe()
+def test_an_attribute_that_may_be_a_cache_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    contract_of(qmesh.entity("test.Lists")(make_dataclass("Lists", [], namespace={"items": [], "owner": None, "RATES": [1]}))).describe()
+    assert [message.partition(";")[0] for message in caplog.messages] == ["Lists.items is not stored", "Lists.owner is not stored"]
+
+
+def test_an_omitted_default_is_stored() -> None:
+    echo = contract_of(echo_service("test.Echo", [Price])).methods[0]
+    price = echo.arguments.decode(msgspec.Raw(msgspec.msgpack.encode({"value": {"cents": 1}})))["value"]
+    entity = holder(Price, price, [])
+    state = contract_of(entity).state
+    assert state is not None
+    assert msgspec.msgpack.decode(state.codec.encode(entity(price)))["value"] == {"cents": 1, "currency": "EUR"}
 
 
 def test_a_model_may_hold_an_enum_as_its_value() -> None:

@@ -9,14 +9,17 @@ import msgspec
 from ._analysis import Analysis
 from ._codec import Codec
 from ._comparison import Comparison, are_equal, has_own_equality
+from ._containers import ContainerRestorer
 from ._defaults import drop_unset
 from ._errors import InvalidValueError
 from ._keys import KeyCheck
+from ._plain import is_model, unsorted
 from ._shapes import Array, Record, Shape, reachable
+from ._unhinted import UnhintedAttributes
 
 
 class CheckedCodec(Codec):
-    """The codec of results, and of the items of returned streams."""
+    """The codec of results, and of the items of returned streams. With `is_whole`, a value must also keep its excluded fields and its class."""
 
     def __init__(self, hint: Any, shape: Shape, *, is_whole: bool) -> None:
         super().__init__(hint, shape, is_whole=is_whole)
@@ -24,10 +27,12 @@ class CheckedCodec(Codec):
         self._kinds = {kind for part in self._parts for kind in part.kinds()}
         classes = tuple(cls for part in self._parts for cls in part.classes())
         unions = [union for part in self._parts for union in part.unions() if len(union) > 1]
-        self._comparison = Comparison(classes, unions, is_whole=is_whole)
-        self._trusts_equality = not any(map(has_own_equality, classes))
-        # The node takes no number for a Decimal, and `sum([])` is one.
-        self._is_rewritten = decimal.Decimal in self._kinds
+        self._comparison = Comparison(classes, unions, is_whole=is_whole, is_result=not is_whole)
+        has_named_tuples = any(hasattr(cls, "_fields") for union in unions for cls in union)
+        self._trusts_equality = not has_named_tuples and not any(map(has_own_equality, classes))
+        self._has_hooks = any(part.has_hooks for part in self._parts)
+        # The node takes no number for a Decimal, and `sum([])` is one. A serializer must not run twice.
+        self._is_rewritten = decimal.Decimal in self._kinds and not any(map(_has_serializers, classes))
         self._can_change = bool(classes or unions or self._is_rewritten)
 
     def encode(self, value: Any) -> msgspec.Raw:
@@ -37,106 +42,139 @@ class CheckedCodec(Codec):
     def _checked(self, value: Any, raw: msgspec.Raw) -> msgspec.Raw:
         try:
             read = self.read_back(raw)
-        except InvalidValueError:
-            # The node accepts more spellings than this decoder, and the receiver reports what is invalid.
+        except Exception:
+            # The node accepts more spellings than this decoder, and a validator may work only in the receiver, which reports what is invalid.
             return raw
-        self._compare(value, read)
+        self.compare(value, read)
         return self.write(read) if self._is_rewritten else raw
 
-    def _compare(self, value: Any, read: Any) -> None:
+    def compare(self, value: Any, read: Any) -> None:
+        """Refuses a value that differs from its decoded form, unless hooks have changed it once and for all, as when they derive a total."""
         try:
             if not (self._trusts_equality and are_equal(value, read)):
-                self._find_difference(value, read)
+                self._find_difference(self._comparison, value, read)
+        except InvalidValueError:
+            if not (self._has_hooks and self._is_settled(value, read)):
+                raise
         except RecursionError:
             raise InvalidValueError("the value is nested too deeply") from None
 
-    def _find_difference(self, value: Any, read: Any) -> None:
-        self._comparison.check(value, read)
+    def _is_settled(self, value: Any, read: Any) -> bool:
+        try:
+            self._find_difference(dataclasses.replace(self._comparison, allows_hooks=True), value, read)
+            self._find_difference(self._comparison, read, self.read_back(self.write(read)))
+        except InvalidValueError:
+            return False
+        return True
+
+    def _find_difference(self, comparison: Comparison, value: Any, read: Any) -> None:
+        comparison.check(value, read)
 
 
 class UploadCodec(CheckedCodec):
-    """The codec of what a caller sends, which the service validates."""
+    """The codec of what a caller sends, which the service validates. With `is_whole`, the receiver has the same models."""
 
-    def __init__(self, hint: Any, shape: Shape) -> None:
-        super().__init__(hint, shape, is_whole=True)
-        self._comparison = dataclasses.replace(self._comparison, is_unvalidated=any(part.validates_input for part in self._parts))
+    def __init__(self, hint: Any, shape: Shape, *, is_whole: bool = True) -> None:
+        super().__init__(hint, shape, is_whole=is_whole)
+        is_unvalidated = any(part.validates_input for part in self._parts)
+        self._comparison = dataclasses.replace(self._comparison, is_result=False, is_unvalidated=is_unvalidated)
         # Writing the decoded value would run its validators twice.
         self._is_rewritten = False
 
 
 class ArgumentsCodec(UploadCodec):
-    """Encodes a dict of arguments. With `is_sparse`, the receiver has the same defaults, so a model's unset fields stay unset."""
+    """Encodes a dict of arguments. With `is_sparse`, the receiver has the same models, so unset fields stay unset, and excluded ones are sent."""
 
     def __init__(self, hint: Any, shape: Record, *, is_sparse: bool) -> None:
-        super().__init__(hint, shape)
+        super().__init__(hint, shape, is_whole=is_sparse)
         self._renamed = {each.attribute: each.name for each in shape.fields if each.attribute != each.name}
         self._is_sparse = is_sparse and any(hasattr(cls, "model_fields") for cls in self._comparison.classes)
         # A repeated call with an idempotency key must have the same bytes, so its sets are sorted.
         if self._is_sparse or Any in self._kinds or any(isinstance(part, Array) and part.build in (set, frozenset) for part in self._parts):
             self._prepare = self._plain
 
+    def write(self, value: Any) -> msgspec.Raw:
+        return super().write(self._named(value))
+
     def encode(self, value: Any) -> msgspec.Raw:
-        named = {self._renamed.get(name, name): each for name, each in value.items()} if self._renamed else value
-        raw = self.write(named)
+        raw = self.write(value)
         if not self._can_change:
             return raw
         if self._is_sparse:
             data = msgspec.msgpack.decode(raw)
-            drop_unset(named, data)
+            drop_unset(self._named(value), data)
             sparse = msgspec.Raw(msgspec.msgpack.encode(data))
             # An unset field may be all that tells the variants of a union apart.
             if sparse != raw and self._arrives(value, sparse):
                 return sparse
         return self._checked(value, raw)
 
-    def _find_difference(self, value: Any, read: Any) -> None:
+    def encode_former(self, value: Any) -> msgspec.Raw:
+        """The arguments as earlier versions of this package sent them, to which an idempotency key may still belong."""
+        return msgspec.Raw(msgspec.msgpack.encode(unsorted(self._named(value))))
+
+    def _named(self, value: Any) -> Any:
+        return {self._renamed.get(name, name): each for name, each in value.items()} if self._renamed else value
+
+    def _find_difference(self, comparison: Comparison, value: Any, read: Any) -> None:
         for name, each in value.items():
-            self._comparison.check_at(each, read[name], f".{name}")
+            comparison.check_at(each, read[name], f".{name}")
 
     def _arrives(self, value: Any, raw: msgspec.Raw) -> bool:
         try:
-            self._compare(value, self.read_back(raw))
-        except InvalidValueError:
+            self.compare(value, self.read_back(raw))
+        except Exception:
+            # `_checked` then judges the full form.
             return False
         return True
 
 
 class StateCodec(CheckedCodec):
-    """Loads an entity without its validators, which only judge a new state."""
+    """Loads an entity without converting its values again. Its validators judge a new state."""
 
     def __init__(self, cls: type) -> None:
         super().__init__(cls, Analysis(is_trusted=True).shape(cls, cls.__name__), is_whole=True)
         self._comparison = dataclasses.replace(self._comparison, is_state=True)
         self._keys = KeyCheck(self.shape) if any(part.has_untyped_keys for part in self._parts) else None
         self._validating = Codec(cls, Analysis().shape(cls, cls.__name__)) if any(part.skips_validators for part in self._parts) else None
-        fields = {each.attribute for each in self.shape.fields} if isinstance(self.shape, Record) else set(getattr(cls, "model_fields", ()))
-        #: The attributes of the class that look like fields, but have no hint.
-        self._unhinted = [name for name in dir(cls) if not name.startswith("_") and name not in fields and _is_data(cls, name)]
+        self._containers = ContainerRestorer(self._comparison.classes)
+        self._unhinted = UnhintedAttributes(cls)
+
+    def decode(self, raw: msgspec.Raw) -> Any:
+        entity = super().decode(raw)
+        if self._containers.is_needed:
+            self._containers.restore(entity)
+        return entity
 
     def encode_changed(self, entity: Any, before: msgspec.Raw | None) -> msgspec.Raw | None:
         """Returns the stored form, unless it is `before`. Equal bytes are checked too, because they can stand for another variant."""
-        for name in self._unhinted:
-            if name in getattr(entity, "__dict__", ()) and not are_equal(getattr(entity, name), getattr(type(entity), name)):
-                raise InvalidValueError("this attribute would not be stored; give it a type hint in the class", f".{name}")
         raw = self.write(entity)
-        read = self.read_back(raw)
-        self._compare(entity, read)
+        validated = self._validating.read_back(raw) if self._validating and raw != before else None
+        if validated is not None and self._trusts_equality and are_equal(entity, validated):
+            # The validators change nothing, so loading without them need not be tried.
+            read = validated
+        else:
+            read = self.read_back(raw)
+            self.compare(entity, read)
+        self._unhinted.check(entity, read)
         if self._is_rewritten:
             raw = self.write(read)
         if raw == before:
             return None
         if self._keys:
             self._keys.check(raw)
-        if self._validating:
-            self._validating.read_back(raw)
         return raw
 
     def encode_new(self, entity: Any) -> msgspec.Raw:
         """Checks the defaults of the class."""
         raw = self.write(entity)
-        dataclasses.replace(self._comparison, is_new=True).check(entity, self.read_back(raw))
+        self.compare(entity, self.read_back(raw))
         return raw
 
 
-def _is_data(cls: type, name: str) -> bool:
-    return any(name in vars(base) and not hasattr(vars(base)[name], "__get__") for base in cls.__mro__)
+def _has_serializers(cls: Any) -> bool:
+    if not is_model(cls):
+        return False
+    from ._core_schemas import has_serializers
+
+    return has_serializers(cls)

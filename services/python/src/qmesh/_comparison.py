@@ -26,8 +26,10 @@ class Comparison:
     unions: list[frozenset[type]]
     #: State must also keep what has no declared type.
     is_state: bool = False
-    #: A new entity starts with the containers that it keeps.
-    is_new: bool = False
+    #: A result needs only the fields of its declared type.
+    is_result: bool = False
+    #: Whether hooks may have changed values. Their classes must stay.
+    allows_hooks: bool = False
     #: Whether excluded fields were written.
     is_whole: bool = True
     #: Whether the receiver is the first to validate what no pydantic model holds.
@@ -38,11 +40,11 @@ class Comparison:
     def check(self, written: Any, read: Any) -> None:
         if self.uses_enum_values and isinstance(written, enum.Enum) and not isinstance(read, enum.Enum):
             written = written.value
-        if written is read:
+        if written is read or (self.allows_hooks and (written is None or read is None)):
             return
-        if _attributes(written.__class__) is not None:
+        if attributes_of(written.__class__) is not None:
             self._record(written, read)
-        elif type(written) is not type(read) and self._are_variants(written, read) and written != read:
+        elif type(written) is not type(read) and self._are_variants(written, read) and (written != read or hasattr(written, "_fields")):
             raise self._other_type(written, read)
         elif isinstance(written, Mapping) and isinstance(read, Mapping):
             self._table(written, read)
@@ -52,7 +54,7 @@ class Comparison:
             self._items(in_order(written), in_order(read))
         elif type(written) is type(read):
             # NaN, and an object without `__eq__`, equal nothing.
-            if not self.is_unvalidated and not are_equal(written, read) and repr(plain(written)) != repr(plain(read)):
+            if not self._may_differ() and not are_equal(written, read) and repr(plain(written)) != repr(plain(read)):
                 raise _changed()
         elif self.is_state and type(read) in _UNTYPED and not are_equal(written, read):
             raise self._other_type(written, read)
@@ -64,43 +66,65 @@ class Comparison:
             raise error.within(step) from None
 
     def _record(self, written: Any, read: Any) -> None:
-        if _attributes(read.__class__) is None:
+        if attributes_of(read.__class__) is None:
             if self.is_state or self._are_variants(written, read):
                 raise self._other_type(written, read)
             return
         if type(written) is not type(read) and not _is_same_class(type(written), type(read)):
-            if self.is_state or isinstance(written, self.classes):
+            if not self.is_state and not isinstance(written, self.classes):
+                return
+            if not self._may_narrow(written, read):
                 raise self._other_type(written, read)
-            return
-        inner, names = self, _attributes(written.__class__) or ()
+        inner, names = self, attributes_of(read.__class__) or ()
         if is_model(type(written)):
             from ._core_schemas import excluded
 
-            uses_enum_values = getattr(written, "model_config", {}).get("use_enum_values", False)
-            if self.is_unvalidated or uses_enum_values != self.uses_enum_values:
-                inner = dataclasses.replace(self, is_unvalidated=False, uses_enum_values=uses_enum_values)
+            inner = self._within_model(written)
             names = names if self.is_whole else tuple(name for name in names if name not in excluded(written.__class__))
-            inner.check(getattr(written, "__pydantic_extra__", None), getattr(read, "__pydantic_extra__", None))
+            if type(written) is type(read):
+                inner.check(getattr(written, "__pydantic_extra__", None), getattr(read, "__pydantic_extra__", None))
         for name in names:
             inner.check_at(getattr(written, name), getattr(read, name, None), f".{name}")
 
+    def _may_narrow(self, written: Any, read: Any) -> bool:
+        """Whether a subclass may arrive as its declared base."""
+        if self.is_state or not isinstance(written, type(read)) or self._are_variants(written, read):
+            return False
+        return self.is_result or attributes_of(written.__class__) == attributes_of(read.__class__)
+
+    def _within_model(self, model: Any) -> "Comparison":
+        from ._core_schemas import has_serializers
+
+        is_custom = has_serializers(model.__class__)
+        changes = {
+            "uses_enum_values": getattr(model, "model_config", {}).get("use_enum_values", False),
+            # A serializer chooses what callers see, but must lose nothing of a state.
+            "is_unvalidated": is_custom and not self.is_whole,
+            "allows_hooks": self.allows_hooks and not (is_custom and self.is_state),
+        }
+        return self if changes.items() <= vars(self).items() else dataclasses.replace(self, **changes)
+
+    def _may_differ(self) -> bool:
+        return self.is_unvalidated or self.allows_hooks
+
     def _table(self, written: Mapping[Any, Any], read: Mapping[Any, Any]) -> None:
-        if self.is_new and hasattr(written, "__missing__"):
-            raise InvalidValueError(f"the {type(written).__name__} would be read as a dict; use a dict, with `get` or `setdefault`")
         keys = {str(plain(key)): key for key in read}
         for key, item in written.items():
             found = key if key in read else keys.get(str(plain(key)))
             if found in read:
                 self.check_at(key, found, f"[{key!r}]")
                 self.check_at(item, read[found], f"[{key!r}]")
-            elif self.is_state:
+            elif self.is_state and not self.allows_hooks:
                 raise InvalidValueError("this key would be lost; declare it in the type", f"[{key!r}]")
 
     def _items(self, written: list[Any], read: list[Any]) -> None:
         if len(written) != len(read):
-            if self.is_unvalidated:
+            if self._may_differ():
                 return
             raise _changed()
+        if self.allows_hooks and list(map(type, written)) != list(map(type, read)):
+            # A hook may have sorted the variants of a union.
+            written, read = in_order(written), in_order(read)
         for index, (item, found) in enumerate(zip(written, read, strict=True)):
             self.check_at(item, found, f"[{index}]")
 
@@ -135,20 +159,22 @@ def has_own_equality(cls: Any) -> bool:
     if code is None or owner.__module__.startswith("pydantic."):
         return False
     is_generated = code.co_filename == "<string>"
-    return not is_generated or _attributes(owner) != _attributes(cls)
+    return not is_generated or attributes_of(owner) != attributes_of(cls)
 
 
 def _changed() -> InvalidValueError:
-    return InvalidValueError("it would be read as another value; a validator or `__post_init__` must leave a value alone that it has already converted")
+    return InvalidValueError(
+        "it would be read as another value; a validator or `__post_init__` must leave its own result alone, and a serializer must lose nothing"
+    )
 
 
 def _is_same_class(written: type, read: type) -> bool:
     """A generic model has a class for each argument, and a module that is also the script has its classes twice."""
-    return written.__name__.partition("[")[0] == read.__name__.partition("[")[0] and _attributes(written) == _attributes(read)
+    return written.__name__.partition("[")[0] == read.__name__.partition("[")[0] and attributes_of(written) == attributes_of(read)
 
 
 @functools.cache
-def _attributes(cls: Any) -> tuple[str, ...] | None:
+def attributes_of(cls: Any) -> tuple[str, ...] | None:
     """The fields of a record, or None for another class."""
     if dataclasses.is_dataclass(cls):
         return tuple(field.name for field in dataclasses.fields(cls))

@@ -1,6 +1,8 @@
 """Derives validators and serializers from pydantic's core schemas. This module is imported only if a hint or a value needs it."""
 
+import copy
 import functools
+import threading
 from collections.abc import Callable, Iterator
 from typing import Any, get_args
 
@@ -16,6 +18,8 @@ _NOTES = (pydantic.BeforeValidator, pydantic.AfterValidator, pydantic.WrapValida
 _NORMALIZERS = ("strip_whitespace", "to_lower", "to_upper")
 #: The keys under which a schema holds the user's data, and no further schemas.
 _DATA = ("default", "expected", "members", "metadata", "custom_error_context")
+_MUTABLE = (list, dict, set)
+_compiling = threading.Lock()
 
 
 def nodes(schema: Any) -> Iterator[Node]:
@@ -39,20 +43,28 @@ def _rewrite(schema: Any, change: Callable[[Node], Node], keeps: Callable[[Node]
     is_node = isinstance(schema.get("type"), str)
     if is_node and keeps(schema):
         return schema
-    copy = {key: each if is_node and key in _DATA else _rewrite(each, change, keeps) for key, each in schema.items()}
-    return change(copy) if is_node else copy
+    copied = {key: each if is_node and key in _DATA else _rewrite(each, change, keeps) for key, each in schema.items()}
+    return change(copied) if is_node else copied
 
 
 def _compile(kind: Any, schema: Any) -> Any:
-    # Newer versions would take a nested model's own validator or serializer, and ignore its changed schema.
-    return kind(schema, _use_prebuilt=False) if "_use_prebuilt" in (kind.__text_signature__ or "") else kind(schema)
+    """Since 2.11, pydantic ignores the changed schema of a class that is marked as complete, and takes the class's own validator or serializer."""
+    with _compiling:
+        complete = {node["cls"] for node in nodes(schema) if "cls" in node and vars(node["cls"]).get("__pydantic_complete__")}
+        try:
+            for cls in complete:
+                cls.__pydantic_complete__ = False
+            return kind(schema)
+        finally:
+            for cls in complete:
+                cls.__pydantic_complete__ = True
 
 
 def annotations(hint: Any, classes: list[Any]) -> list[Any]:
     """All hints and notes within a hint, and within the fields of pydantic's classes."""
     found, pending = [], [hint]
     for cls in classes:
-        for field in (getattr(cls, "__pydantic_fields__", None) or getattr(cls, "model_fields", {})).values():
+        for field in declared_fields(cls).values():
             pending += [field.annotation, *field.metadata]
     aliases = set()
     while pending:
@@ -66,30 +78,81 @@ def annotations(hint: Any, classes: list[Any]) -> list[Any]:
 
 
 def trusting_validator(schema: Any, classes: list[Any], notes: list[Any]) -> Any:
-    """A validator for values that have been validated before, which skips the user's validators. None if there are none."""
+    """A validator for values that have been validated before, which does not convert them twice. None if the user has no validators."""
     functions = [note.func for note in notes if isinstance(note, _NOTES)]
-    deriving = []
+    of_instances = []
     for cls in classes:
         if decorators := getattr(cls, "__pydantic_decorators__", None):
             functions += [each.func for each in (*decorators.field_validators.values(), *decorators.model_validators.values())]
-            if getattr(cls, "__private_attributes__", None) or (issubclass(cls, pydantic.BaseModel) and excluded(cls)):
-                deriving += [each.func for each in decorators.model_validators.values() if each.info.mode == "after"]
+            of_instances += [each.func for each in decorators.model_validators.values() if each.info.mode == "after"]
 
     def change(node: Node) -> Node:
         if node["type"] == "str":
             return node | dict.fromkeys(_NORMALIZERS, False) if is_normalizing else node
         if node["type"] not in _VALIDATORS or (function := node["function"]["function"]) not in functions:
             return node
-        if function in deriving:
-            return node | {"function": node["function"] | {"function": _keeping_fields(function)}}
         if node["schema"]["type"] == "any":
             # Only the validator knows what the value is.
             return node
-        # A chain of one step keeps the name by which other schemas refer to this one.
-        return {"type": "chain", "steps": [node["schema"]], "ref": node["ref"]} if "ref" in node else dict(node["schema"])
+        settle: Any = _settle_type if node["type"] == "function-wrap" else _settle_fields if function in of_instances else _settle
+        return node | {"function": node["function"] | {"function": functools.partial(settle, function)}}
 
     is_normalizing = any(node.get(name) or node.get("config", {}).get(f"str_{name}") for node in nodes(schema) for name in _NORMALIZERS)
     return _compile(pydantic_core.SchemaValidator, _rewrite(schema, change, _has_serializer)) if functions or is_normalizing else None
+
+
+def _settle(validate: Callable[..., Any], value: Any, *info: Any) -> Any:
+    """Takes a validator's result if it has another type, or if it is final and the value or the other fields may have changed in place."""
+    try:
+        once = validate(_snapshot(value), *info)
+        if type(once) is not type(value) or once == value:
+            return once
+        return once if (info or isinstance(value, _MUTABLE)) and once == validate(_snapshot(once), *info) else value
+    except Exception:
+        # A validator need not accept its own result. A commit runs it unchanged, and reports its error.
+        return value
+
+
+def _settle_type(validate: Callable[..., Any], value: Any, handler: Callable[[Any], Any], *info: Any) -> Any:
+    """Takes the result of a wrap validator only if it has another type."""
+    read = handler(value)
+    try:
+        once = validate(_snapshot(value), lambda *_: _snapshot(read), *info)
+    except Exception:
+        # As in `_settle`.
+        return read
+    return read if type(once) is type(read) else once
+
+
+def _settle_fields(validate: Callable[..., Any], model: Any, *info: Any) -> Any:
+    """Lets a model's validator derive fields and private attributes. A field that it would change at each run keeps its value."""
+    stored = _fields_of(model)
+    model = validate(model, *info)
+    if (once := _fields_of(model)) != stored:
+        twice = _fields_of(validate(copy.deepcopy(model), *info))
+        for name in once:
+            if once[name] != twice[name]:
+                object.__setattr__(model, name, stored[name])
+    return model
+
+
+def _fields_of(model: Any) -> dict[str, Any]:
+    return {name: _snapshot(getattr(model, name)) for name in declared_fields(type(model))}
+
+
+def _snapshot(value: Any) -> Any:
+    return value.copy() if isinstance(value, _MUTABLE) else value
+
+
+def declared_fields(cls: Any) -> dict[str, Any]:
+    """The fields of a model or of a dataclass of pydantic."""
+    return getattr(cls, "__pydantic_fields__", None) or getattr(cls, "model_fields", {})
+
+
+@functools.cache
+def has_serializers(cls: Any) -> bool:
+    """Whether the user writes any part of a model in a form of their own."""
+    return any(map(_has_serializer, nodes(cls.__pydantic_core_schema__)))
 
 
 def _has_serializer(node: Node) -> bool:
@@ -103,23 +166,10 @@ def _has_serializer(node: Node) -> bool:
         node = node["schema"]
 
 
-def _keeping_fields(validate: Callable[..., Any]) -> Callable[..., Any]:
-    """Lets a model's validator derive what is not stored, such as private attributes."""
-
-    def derive(model: Any, *info: Any) -> Any:
-        stored = {name: value for name, value in vars(model).items() if name in model.model_fields_set}
-        model = validate(model, *info)
-        vars(model).update(stored)
-        return model
-
-    return derive
-
-
 @functools.cache
 def excluded(cls: Any) -> frozenset[str]:
     """The fields that a class may leave out of its public form."""
-    fields = getattr(cls, "__pydantic_fields__", None) or getattr(cls, "model_fields", {})
-    return frozenset(name for name, field in fields.items() if field.exclude or getattr(field, "exclude_if", None))
+    return frozenset(name for name, field in declared_fields(cls).items() if field.exclude or getattr(field, "exclude_if", None))
 
 
 @functools.cache
@@ -130,12 +180,27 @@ def serializer(cls: Any, is_whole: bool) -> Any:
         if node["type"] in ("set", "frozenset") and "serialization" not in node:
             items = core_schema.list_schema(node.get("items_schema"))
             return node | {"serialization": core_schema.plain_serializer_function_ser_schema(_listed, return_schema=items)}
-        return {key: each for key, each in node.items() if not (is_whole and key in ("serialization_exclude", "serialization_exclude_if"))}
+        return _including(node) if is_whole else node
 
     schema = cls.__pydantic_core_schema__
     if not isinstance(schema, dict) or (changed := _rewrite(schema, change)) == schema:
         return cls.__pydantic_serializer__
+    if is_whole and any(node.get("serialization_exclude") for node in nodes(schema)) and not _can_write_excluded():
+        raise TypeError(f"pydantic {pydantic.VERSION} would leave out the excluded fields of {cls.__name__}; upgrade qmesh-sdk, or remove `exclude`")
     return _compile(pydantic_core.SchemaSerializer, changed)
+
+
+@functools.cache
+def _can_write_excluded() -> bool:
+    """Tries it, because pydantic does not promise that `_compile` works."""
+    inner = pydantic.create_model("Inner", hidden=(int, pydantic.Field(default=0, exclude=True)))
+    outer = pydantic.create_model("Outer", inner=(inner, inner()))
+    schema = _rewrite(outer.__pydantic_core_schema__, _including)
+    return bool(_compile(pydantic_core.SchemaSerializer, schema).to_python(outer()) == {"inner": {"hidden": 0}})
+
+
+def _including(node: Node) -> Node:
+    return {key: each for key, each in node.items() if key not in ("serialization_exclude", "serialization_exclude_if")}
 
 
 def _listed(items: Any) -> list[Any]:

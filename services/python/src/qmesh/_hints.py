@@ -40,19 +40,20 @@ def named(name: str) -> Named:
 def variant_classes(hint: Any) -> frozenset[type]:
     """The classes that a union chooses between, with those of its variants' items. Other hints, and `X | None`, have none."""
     is_choice = get_origin(hint) in (Union, UnionType) and len([each for each in get_args(hint) if each is not NoneType]) > 1
-    return _classes_in(hint) if is_choice else frozenset()
+    return classes_in(hint) if is_choice else frozenset()
 
 
-def _classes_in(hint: Any) -> frozenset[type]:
+def classes_in(hint: Any) -> frozenset[type]:
+    """The classes that a hint names, at any depth."""
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if origin is Annotated:
-        return _classes_in(arguments[0])
+        return classes_in(arguments[0])
     if origin is Literal:
         return frozenset(map(type, arguments))
     if isinstance(hint, NewType):
-        return _classes_in(hint.__supertype__)
+        return classes_in(hint.__supertype__)
     own = [dict if is_typeddict(origin) else origin] if isinstance(origin, type) and origin not in (NoneType, UnionType) else []
-    return frozenset(own).union(*map(_classes_in, arguments))
+    return frozenset(own).union(*map(classes_in, arguments))
 
 
 def wire_name(name: str, hint: object) -> str:

@@ -5,7 +5,7 @@ import enum
 import functools
 import sys
 import typing
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 import msgspec
@@ -38,8 +38,19 @@ def plain(value: Any, *, is_json: bool = False, is_whole: bool = False) -> Any:
     if is_model(kind):
         return plain(_dump(value, is_whole), is_json=is_json, is_whole=is_whole)
     if isinstance(value, msgspec.Struct) or dataclasses.is_dataclass(kind):
-        return _record(value, is_json, is_whole)
+        return _record(value, lambda item: plain(item, is_json=is_json, is_whole=is_whole))
     return quickly(value, is_whole)
+
+
+def unsorted(value: Any) -> Any:
+    """Like `plain`, but with each set in the order of its iteration, and each model as pydantic dumps it."""
+    if isinstance(value, Mapping):
+        return {plain(key): unsorted(item) for key, item in value.items()}
+    if isinstance(value, list | tuple | set | frozenset):
+        return [unsorted(item) for item in value]
+    if is_model(type(value)):
+        return unsorted(value.__pydantic_serializer__.to_python(value, by_alias=True, round_trip=True, warnings=False))
+    return _record(value, unsorted) if isinstance(value, msgspec.Struct) or dataclasses.is_dataclass(type(value)) else plain(value)
 
 
 def in_order(items: Iterable[Any]) -> list[Any]:
@@ -86,9 +97,9 @@ def _dump(model: Any, is_whole: bool) -> Any:
     return serializer(model.__class__, is_whole).to_python(model, by_alias=True, round_trip=True, warnings=False)
 
 
-def _record(value: Any, is_json: bool, is_whole: bool) -> Any:
+def _record(value: Any, convert: Callable[[Any], Any]) -> Any:
     fields = ((name, getattr(value, attribute)) for attribute, name in _names(value.__class__))
-    record = {name: plain(item, is_json=is_json, is_whole=is_whole) for name, item in fields if item is not msgspec.UNSET}
+    record = {name: convert(item) for name, item in fields if item is not msgspec.UNSET}
     if not isinstance(value, msgspec.Struct):
         return record
     config = value.__struct_config__

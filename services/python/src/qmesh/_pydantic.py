@@ -62,6 +62,7 @@ class _Generator(GenerateJsonSchema):
 
 class Model(Shape):
     is_foreign = True
+    has_hooks = True
 
     def __init__(self, hint: Any, where: str, is_trusted: bool) -> None:
         # msgspec would write a pydantic dataclass without its aliases, and other annotated types with extensions.

@@ -81,6 +81,8 @@ class Shape:
     skips_validators = False
     #: Whether it runs validators on values that no model has validated yet.
     validates_input = False
+    #: Whether the user's code may change a value that it reads.
+    has_hooks = False
     #: Whether it has a dict whose hint allows any key.
     has_untyped_keys = False
 
@@ -234,6 +236,9 @@ class Record(Shape):
     is_closed: bool = False
     fields: list[Field] = field(default_factory=list)
 
+    def __post_init__(self) -> None:
+        self.has_hooks = hasattr(self.build, "__post_init__")
+
     def schema(self, definitions: Definitions) -> Schema:
         return definitions.refer(self.owner, self.name, lambda: self._describe(definitions))
 
@@ -294,6 +299,9 @@ class Choice(Shape):
                 if _constants(variant)[tag] == value.get(tag):
                     return variant.read(value)
             raise InvalidValueError(f"expected one of {[_constants(variant)[tag] for variant in self.variants]}", f".{tag}")
+        if isinstance(value, dict) and len({each.has_integer_keys for each in self.variants if isinstance(each, Table)}) > 1:
+            # The node does not tell the key 1 from "1".
+            value = {str(key): item for key, item in value.items()}
         errors, fits = [], []
         # Bytes also accept a string, as base64.
         for variant in sorted(self.variants, key=_is_binary) if isinstance(value, str) else self.variants:
@@ -322,6 +330,7 @@ def _is_binary(shape: Shape) -> bool:
 def _distance(given: Any, kept: Any) -> tuple[int, int, int]:
     """Counts the fields that a variant has dropped, the values that it has converted, and the fields that it has added."""
     if isinstance(given, dict) and isinstance(kept, dict):
+        given, kept = ({str(key): item for key, item in each.items()} for each in (given, kept))
         own = (len(given.keys() - kept.keys()), 0, len(kept.keys() - given.keys()))
         inner = [_distance(item, kept[key]) for key, item in given.items() if key in kept]
     elif isinstance(given, list) and isinstance(kept, list):
