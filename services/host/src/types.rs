@@ -14,6 +14,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::pack::{Elements, decode};
+
 /// Marks a description whose schemas come from a library of another language.
 pub(crate) const PACKAGE_MARK: &str = "package";
 /// Maximum cached types. Beyond it, all are dropped, and parsed again on demand.
@@ -90,15 +92,22 @@ impl WorkflowType {
     /// # Errors
     /// The worker's value does not fit this type, or would not be read back as it is.
     pub(crate) fn to_json(&self, value: Bytes) -> Result<Value, String> {
-        let converter = self.single.converter(Codec::Json);
-        let text = converter.from_handler(Part::Answer, self.format, value).map_err(|why| why.to_string())?;
-        let json = serde_json::from_slice(&text).map_err(|why| why.to_string())?;
-        if has_wide_integer(&text) {
-            return Err(
-                "it has an integer of more than 64 bits, which a run cannot store; use a string".to_owned()
-            );
-        }
-        Ok(json)
+        let encode = |codec, value| {
+            self.single
+                .converter(codec)
+                .from_handler(Part::Answer, self.format, value)
+                .map_err(|why| why.to_string())
+        };
+        let json =
+            serde_json::from_slice(&encode(Codec::Json, value.clone())?).map_err(|why| why.to_string())?;
+        let (before, after) =
+            (encode(Codec::MessagePack, value)?, encode(Codec::MessagePack, self.read(&json)?)?);
+        first_difference(before, after).map_or(Ok(json), |path| {
+            Err(format!(
+                "JSON would change `value{path}`; give bytes and integer keys a type, and pass integers of more than \
+                 64 bits as strings"
+            ))
+        })
     }
 }
 
@@ -137,33 +146,49 @@ fn hash(text: &str, format: Format) -> u64 {
     xxh3_64_with_seed(text.as_bytes(), (format == Format::JsMessagePack).into())
 }
 
-/// Whether valid JSON has an integer that a [`Value`] would round to a float.
-fn has_wide_integer(json: &[u8]) -> bool {
-    let (mut is_in_string, mut is_escaped) = (false, false);
-    let ends_number = |byte: &u8| {
-        let was_in_string = is_in_string;
-        is_in_string ^= *byte == b'"' && !is_escaped;
-        is_escaped = is_in_string && *byte == b'\\' && !is_escaped;
-        was_in_string || !b"0123456789+-.eE".contains(byte)
-    };
-    json.split(ends_number).filter_map(|number| str::from_utf8(number).ok()).any(|number| {
-        let digits = number.strip_prefix('-').unwrap_or(number);
-        let is_integer = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        is_integer && number.parse::<u64>().is_err() && number.parse::<i64>().is_err()
-    })
+/// The path at which two encoded values differ. The order of a map's entries does not count.
+fn first_difference(one: Bytes, other: Bytes) -> Option<String> {
+    if one == other {
+        return None;
+    }
+    let (one, other) = (members(one), members(other));
+    if one.is_empty() || one.keys().ne(other.keys()) {
+        return Some(String::new());
+    }
+    let mut pairs = one.into_iter().zip(other.into_values());
+    pairs.find_map(|((step, one), other)| Some(step + &first_difference(one, other)?))
+}
+
+/// The items of an array or the values of a map, by their step in a path.
+fn members(value: Bytes) -> BTreeMap<String, Bytes> {
+    if let Ok(items) = Elements::of_array(value.clone()).and_then(Elements::rest) {
+        return items.into_iter().enumerate().map(|(index, item)| (format!("[{index}]"), item)).collect();
+    }
+    let entries = Elements::of_map(value).and_then(Elements::rest).unwrap_or_default();
+    let step = |key| decode::<Value>(key).map_or_else(|_| format!("[{key:?}]"), |key| format!("[{key}]"));
+    entries.chunks_exact(2).map(|entry| (step(&entry[0]), entry[1].clone())).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+    use crate::pack::encode;
+
+    fn stored(schema: &Value, value: &impl serde::Serialize) -> Result<Value, String> {
+        WorkflowType::new(schema.clone(), Map::new(), Format::MessagePack).unwrap().to_json(encode(value))
+    }
 
     #[test]
-    fn only_integers_beyond_64_bits_are_wide() {
-        let wide = "18446744073709551616";
-        assert!(has_wide_integer(format!(r#"{{"a\"":[1,{wide}]}}"#).as_bytes()));
-        assert!(has_wide_integer(b"-9223372036854775809"));
-        assert!(!has_wide_integer(
-            format!(r#"["\"{wide}",{wide}.0,18446744073709551615,-1,true]"#).as_bytes()
-        ));
+    fn a_value_that_json_would_change_is_refused_with_its_path() {
+        let (any, bytes) = (json!({}), Bytes::from_static(b"x"));
+        let value = json!({"z": [1, 2.5, null], "a": u64::MAX});
+        assert_eq!(stored(&any, &value), Ok(value));
+        assert!(stored(&json!({"type": "string", "contentEncoding": "base64"}), &bytes).is_ok());
+        let error = stored(&any, &BTreeMap::from([("files", [bytes])])).unwrap_err();
+        assert!(error.contains(r#"`value["files"][0]`"#), "{error}");
+        assert!(stored(&any, &BTreeMap::from([(1, 2)])).is_err());
+        assert!(stored(&any, &f64::NAN).is_err());
     }
 }

@@ -32,7 +32,7 @@ async def test_each_kind_of_call_in_a_consumer_has_the_scope_of_its_mailbox(
     async with qmesh.serve(Counter, visit):
         await qmesh.send("visits", "", id="m")
         assert await counts.get() == [1] * 5
-        for scope, count in [("mailbox/visits", 1), (None, 2)]:
+        for scope, count in [("consumer/visits", 1), (None, 2)]:
             assert (
                 await qmesh.client(Counter, key="a", idempotency_key="m", idempotency_scope=scope).add()
                 == count

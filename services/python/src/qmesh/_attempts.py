@@ -73,7 +73,7 @@ class Attempt:
         connection = self._invocation.connection
         while self._is_heartbeat_due and connection.is_open and not self._invocation.is_answered:
             self._is_heartbeat_due = False
-            arguments = packed({"attempt_id": self.id, "checkpoint": self._checkpoint})
+            arguments = packed({"attempt_id": self.id, "attempt_number": self.number, "checkpoint": self._checkpoint})
             try:
                 if await call(Request("", "heartbeat", None, arguments)):
                     self._cancel()

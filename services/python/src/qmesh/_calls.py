@@ -1,8 +1,8 @@
 """Makes calls: with or without streams, and within the call that is being handled."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from typing import Any, TypeAlias
 
@@ -19,6 +19,7 @@ Duration: TypeAlias = float | timedelta
 Options: TypeAlias = dict[str, Any] | None
 #: The key of the metadata that says to whom an idempotency key belongs.
 SCOPE = "idempotency-scope"
+_KEY_REUSED = "the idempotency key was used for another method, other arguments"
 
 
 @dataclass(slots=True)
@@ -33,6 +34,8 @@ class Request:
     error_data: Codec | None = None
     #: What an operation needs of the node.
     feature: str | None = None
+    #: Encodes the arguments as earlier versions of this package did.
+    former_arguments: Callable[[], Raw] | None = None
 
 
 def milliseconds(duration: Duration) -> int:
@@ -68,6 +71,11 @@ async def call(request: Request) -> Any:
         raise
     except ServiceError as error:
         _read_data(request, error)
+        raise
+    except Failure as failure:
+        # The first call with this idempotency key may have come from the program before its upgrade.
+        if request.former_arguments and _KEY_REUSED in failure.message and (former := request.former_arguments()) != request.arguments:
+            return await call(replace(request, arguments=former, former_arguments=None))
         raise
     finally:
         if uploading is not None:

@@ -8,6 +8,7 @@ from ._calls import SCOPE, Duration, Options, Request, call, milliseconds, strea
 from ._codec import UNTYPED
 from ._contract import Contract, Method, contract_of
 from ._errors import InvalidValueError
+from ._untyped import UntypedCodec
 
 T = TypeVar("T")
 
@@ -32,6 +33,7 @@ class CallOptions(TypedDict, total=False):
 
 
 _OPTIONS = CallOptions.__optional_keys__
+_SENT = UntypedCodec()
 
 
 class TypedClient:
@@ -50,7 +52,10 @@ class TypedClient:
             arguments, upload = method.bind(args, kwargs)
         except InvalidValueError as error:
             raise unsendable(error) from None
-        return Request(self._service, method.name, self._options, arguments, method.answer, upload, method.upload, method.error_data)
+        request = Request(self._service, method.name, self._options, arguments, method.answer, upload, method.upload, method.error_data)
+        if self._options and "idempotency_key" in self._options and upload is None:
+            request.former_arguments = functools.partial(method.bind_former, args, kwargs)
+        return request
 
 
 class UntypedMethod:
@@ -70,7 +75,7 @@ class UntypedMethod:
         if upload is not None and (isinstance(upload, str | bytes | Mapping) or not (hasattr(upload, "__aiter__") or hasattr(upload, "__iter__"))):
             raise TypeError(f"{self._service}/{self._name}: an untyped client takes arguments by name, and only a stream by position")
         try:
-            return Request(self._service, self._name, self._options, UNTYPED.encode(arguments), UNTYPED, upload, None if upload is None else UNTYPED)
+            return Request(self._service, self._name, self._options, _SENT.encode(arguments), UNTYPED, upload, None if upload is None else _SENT)
         except InvalidValueError as error:
             raise unsendable(error) from None
 

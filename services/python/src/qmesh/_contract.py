@@ -40,7 +40,8 @@ class Method:
                 shape = analysis.shape(hint, f"{where}, parameter {name}")
                 self.record.fields.append(Field(name, wire_name(name, hint), shape, default is NO_DEFAULT, default))
             elif self.upload is None:
-                self.upload, self.upload_parameter = UploadCodec(item, analysis.shape(item, f"{where}, parameter {name}")), name
+                self.upload = UploadCodec(item, analysis.shape(item, f"{where}, parameter {name}"), is_whole=is_implemented)
+                self.upload_parameter = name
             else:
                 raise DefinitionError(f"{where} takes two streams; use one stream of a union")
         self.record.is_foreign = any(each.attribute != each.name for each in self.record.fields)
@@ -80,6 +81,10 @@ class Method:
             raise TypeError(f"{self.where}: missing the stream {self.upload_parameter!r}")
         upload = values.pop(self.upload_parameter) if self.upload else None
         return self.arguments.encode(values), upload
+
+    def bind_former(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> msgspec.Raw:
+        """Returns the arguments of a call without an upload, as earlier versions of this package encoded them."""
+        return self.arguments.encode_former(dict(zip(self._positional, args, strict=False), **kwargs))
 
     def describe(self, definitions: Definitions) -> Schema:
         return {

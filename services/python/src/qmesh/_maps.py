@@ -8,7 +8,7 @@ from typing import Any, Generic, Literal, TypeVar, Unpack, cast, overload
 from ._calls import Duration, milliseconds
 from ._client import CallOptions, client
 from ._codec import codec_of
-from ._plain import plain
+from ._untyped import map_json
 
 T = TypeVar("T")
 
@@ -42,6 +42,7 @@ class Map(Generic[T]):
     def __init__(self: "Map[Any]", name: str, values: object = ..., /, **options: Unpack[CallOptions]) -> None: ...
     def __init__(self, name: str, values: object = Any, /, **options: Unpack[CallOptions]) -> None:
         self.name = name
+        self._hint = values
         self._read, self._maps = codec_of(values).read, client("replica.Maps", **options)
 
     async def get(self, key: str) -> T | None:
@@ -56,7 +57,7 @@ class Map(Generic[T]):
 
     async def set(self, key: str, value: T, *, if_revision: int | None = None, ttl: Duration | None = None) -> int:
         """Sets a value, and returns its revision. With `if_revision`, the key must have that revision, where 0 means absent."""
-        return int(await self._maps.set(name=self.name, key=key, value=plain(value, is_json=True), if_revision=if_revision, ttl_ms=_optional(ttl)))
+        return int(await self._maps.set(name=self.name, key=key, value=map_json(value, self._hint), if_revision=if_revision, ttl_ms=_optional(ttl)))
 
     async def add(self, key: str, amount: int = 1, *, ttl: Duration | None = None) -> int:
         """Adds to an integer atomically, and returns the sum. An absent key counts as 0, and only then `ttl` applies."""

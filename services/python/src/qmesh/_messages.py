@@ -13,7 +13,7 @@ from ._codec import UNTYPED, codec_of
 from ._effects import current_commit
 from ._errors import DefinitionError
 from ._invocation import Invocation, Offer
-from ._plain import plain
+from ._untyped import message_json
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Awaitable[None]])
@@ -115,7 +115,7 @@ class ConsumerOffer(Offer):
         self.operation, self.arguments, self.module = consumer.operation, consumer.arguments, function.__module__
         self._function, self._source = function, consumer.source
         if consumer.operation == "consume":
-            self.key_scope = f"mailbox/{consumer.source}"
+            self.key_scope = f"consumer/{consumer.source}"
         self._decode: Callable[[msgspec.Raw], Any] = msgspec.msgpack.Decoder(consumer.kind).decode
 
     def name(self, frame: _frames.Invoke) -> str:
@@ -175,4 +175,4 @@ async def publish(topic: str, payload: object, *, headers: Mapping[str, str] | N
 def _bytes(payload: object) -> bytes:
     if isinstance(payload, bytes | bytearray | memoryview):
         return bytes(payload)
-    return payload.encode() if isinstance(payload, str) else msgspec.json.encode(plain(payload, is_json=True))
+    return payload.encode() if isinstance(payload, str) else message_json(payload)
