@@ -18,7 +18,7 @@ const SCRIPT = `
 
 const JEST_TEST = `
   const { setTimeout: sleep } = require("node:timers/promises");
-  const { client, contract, Entity, serve } = require("@qmesh/node");
+  const { client, contract, Entity, serve, workflow } = require("@qmesh/node");
   const { testNode } = require("@qmesh/node/testing");
   const { bytes } = require("@qmesh/node/zod");
   const { z } = require("zod");
@@ -51,6 +51,16 @@ const JEST_TEST = `
     await files.add({ data: Buffer.from("a") });
     expect(await files.add({ data: new Uint8Array(2) })).toStrictEqual({ sizes: [1, 2] });
     expect(await files.later()).toBe("done");
+  }, 60000);
+
+  test("a workflow runs", async () => {
+    const Job = workflow("test.Job", { output: z.array(z.object({ text: z.string() })) });
+    await serve(Job, async (flow) => {
+      const declined = (async () => await flow.step("declined", () => Promise.reject(new Error("no")), { attempts: 1 }))();
+      const slept = await flow.step("slept", () => sleep(20, { text: "done" }));
+      return [slept, await declined.catch((error) => ({ text: error.reason }))];
+    });
+    expect(await (await Job.start("a")).result()).toEqual([{ text: "done" }, { text: "error" }]);
   }, 60000);
 `;
 

@@ -5,7 +5,8 @@ import { Buffer } from "node:buffer";
 import { beforeEach, mock, test } from "node:test";
 import { setImmediate as immediate } from "node:timers/promises";
 
-import { client, contract, type Flow, hasErrorData, type OperationError, PermanentError, serve, StatusError, workflow } from "@qmesh/node";
+import { client, context, contract, hasErrorData, PermanentError, serve, StatusError, workflow } from "@qmesh/node";
+import type { Attempt, Flow, OperationError } from "@qmesh/node";
 import { bytes } from "@qmesh/node/zod";
 import fc from "fast-check";
 import { z } from "zod";
@@ -19,6 +20,14 @@ const Stock = contract("test.Stock", { take: { output: z.int32(), errorData: z.o
 
 const kinds = (commands: unknown[][]) => commands.map(([kind]) => kind);
 const ignore = () => {};
+
+function keyInHandler(): string | undefined {
+  try {
+    return context().key;
+  } catch {
+    return undefined;
+  }
+}
 
 function assertBlocks(commands: unknown[][], message: RegExp): void {
   assert.equal(commands.at(-1)?.[0], "block");
@@ -165,7 +174,8 @@ test("a cancelled step is told, and its result reaches the code, whose next oper
     const controller = new AbortController();
     const { signal } = controller;
     const task = async () => {
-      const body = (attempt: { signal: AbortSignal }) => new Promise((resolve) => attempt.signal.addEventListener("abort", () => resolve("late")));
+      // The listener must run as a part of the step, where it may make calls.
+      const body = (attempt: Attempt) => new Promise((resolve) => attempt.signal.addEventListener("abort", () => resolve(keyInHandler())));
       flow.undoStep(`undo ${await flow.step("slow", body, { signal })}`, ignore);
       await flow.sleep("next", 1, { signal });
     };
@@ -177,7 +187,7 @@ test("a cancelled step is told, and its result reaches the code, whose next oper
   await execution.start();
   const attempt = execution.attempt(0);
   assert.deepEqual(await execution.done(1), [["cancel", 0]]);
-  assert.equal((await attempt)[2], "late");
+  assert.equal((await attempt)[2], "run-1");
   assert.deepEqual(await execution.done(0, "late"), [["undo_step", "undo late"], ["return", "cancelled"]]);
 });
 

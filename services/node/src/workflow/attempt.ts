@@ -1,11 +1,13 @@
 // The attempts of a step.
 
+import { setImmediate } from "node:timers";
+
 import { messageOf, StatusError } from "../errors.js";
 import { logException } from "../exceptions.js";
 import { Fault, type Handler, type Invocation } from "../invocation.js";
 import type { Frame } from "../protocol.js";
 import type { Schema } from "../schema.js";
-import type { Scope } from "../scope.js";
+import { scopes } from "../scope.js";
 import { operate } from "../worker.js";
 import { PermanentError } from "./errors.js";
 import { readPlain, writePlain, writeResult } from "./results.js";
@@ -28,7 +30,7 @@ const badCheckpoint = (issues: string) => new TypeError(`the checkpoint is inval
 
 export class Step {
   /** The running attempts, each with the function that fails it at once. */
-  readonly attempts = new Map<Scope, (fault: Fault) => void>();
+  readonly attempts = new Map<Invocation, (fault: Fault) => void>();
   #isCancelled = false;
 
   /** A compensation has no result. */
@@ -43,7 +45,8 @@ export class Step {
   /** Tells the running attempts, and later ones. */
   cancel(): void {
     this.#isCancelled = true;
-    for (const invocation of this.attempts.keys()) (invocation as Invocation).interrupt();
+    // The body's listeners must run in its own scope, and after the decision.
+    for (const invocation of this.attempts.keys()) scopes.run(invocation, () => setImmediate(() => invocation.interrupt()));
   }
 
   handler(invocation: Invocation): Handler {

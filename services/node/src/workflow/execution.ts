@@ -1,7 +1,7 @@
 // One pass of a workflow's function through a run: its open operations, and the commands that it has issued.
 
 import { logException } from "../exceptions.js";
-import { brief, Fault } from "../invocation.js";
+import { brief, Fault, Invocation } from "../invocation.js";
 import type { Frame } from "../protocol.js";
 import { Scope, scopes } from "../scope.js";
 import type { Session } from "../session.js";
@@ -83,7 +83,7 @@ export class Execution extends Scope {
     if (this.id !== 0) return void this.#commands.push(command);
     const scope = scopes.getStore();
     for (const step of this.steps.values()) {
-      const refuse = scope && step.attempts.get(scope);
+      const refuse = scope instanceof Invocation && step.attempts.get(scope);
       if (refuse) return refuse(new Fault("unknown", "bad_reply", withPlace(new Error(IN_STEP))));
     }
     this.block(new Error(FOREIGN_WAIT));

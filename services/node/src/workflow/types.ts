@@ -20,10 +20,12 @@ export type Gotten<T, K extends PropertyKey, None = void> = T extends Record<K, 
 export type Signals<T> = T extends { signals: infer S } ? S : Record<never, never>;
 export type SignalName<T> = keyof Signals<T> & string;
 
-/** A value and its options as parameters. The value may be left out if it can be empty. */
-export type WithOptions<Value, Options> = [Extract<Value, null | void>] extends [never]
-  ? [value: Value, options?: Options]
-  : [value?: Value, options?: Options];
+/** A value and its options as parameters. The value may be left out if it can be null, or has no schema. */
+export type WithOptions<Value, Options> = null extends Value
+  ? [value?: Value, options?: Options]
+  : void extends Value
+    ? [value?: Value, options?: Options]
+    : [value: Value, options?: Options];
 
 export const NO_VALUE = { type: "null" };
 
