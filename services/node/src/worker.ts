@@ -111,6 +111,7 @@ export async function offerOnce(offer: Offer): Promise<unknown> {
 
 export async function makeOffer(offer: Offer): Promise<Served> {
   const id = nextOffer++;
+  const leavesBefore = leaveCount;
   for (let attempt = 1; ; attempt++) {
     const session = attach();
     try {
@@ -121,7 +122,8 @@ export async function makeOffer(offer: Offer): Promise<Served> {
       if (!hasNodeDied || attempt === OFFER_ATTEMPTS_MAX) throw error;
     }
   }
-  offers.set(id, offer);
+  // A leave also withdraws the offers that the node had yet to accept.
+  if (leaveCount === leavesBefore) offers.set(id, offer);
   let closing: Promise<void> | undefined;
   return { close: () => (closing ??= withdraw(id)) };
 }

@@ -1,11 +1,12 @@
-// Workflows and warm-ups when their node dies, and on a node that is too old for them.
+// Workflows and other offers when their node dies or ends, and on a node that is too old for them.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import process from "node:process";
 import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
-import { client, contract, Entity, find, sendAfterCommit, serve, workflow } from "@qmesh/node";
+import { client, configure, contract, Entity, find, leave, sendAfterCommit, serve, workflow } from "@qmesh/node";
 import { testNode } from "@qmesh/node/testing";
 import { z } from "zod";
 
@@ -68,4 +69,13 @@ test("what an older node lacks is refused with a remedy", async (t) => {
   await assert.rejects(serve(contract("test.Data", { ping: { errorData: z.string() } }), { ping() {} }), lacks("errorData"));
   await serve(Ping, Sender);
   await assert.rejects(client(Ping, { key: "k" }).ping(), lacks("sendAfterCommit"));
+});
+
+test("an offer that is accepted while the worker leaves does not start another node", async (t) => {
+  const node = await testNode();
+  t.after(() => node.close());
+  await Promise.all([serve(Ping, { ping() {} }), leave()]);
+  // This is longer than the delay before offers are repeated. `configure` throws if the process has a node.
+  await sleep(100);
+  configure({});
 });
