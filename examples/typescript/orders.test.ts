@@ -43,7 +43,7 @@ test("a subscription orders every month, and its journal replays", async () => {
   assert.equal(await run.progress(), "receipt for bob/order/2");
 
   const env = { ...process.env, QMESH_DATA_DIR: node.dataDir };
-  const { stdout: exported } = await promisify(execFile)(binary(), ["workflow", "export", Subscription.name], { env });
+  const { stdout: exported } = await promisify(execFile)(binary(), ["workflow", "export", Subscription.name, run.id], { env });
   const count = await node.replayRuns(Subscription, subscription, exported);
   assert.equal(count, 1);
 });

@@ -249,7 +249,7 @@ test("an export replays against a patch, and not against a renamed step", async 
   };
   await serve(Changed, code("charge", false));
   await reaches(await Changed.start("a"), "waiting");
-  const exported = await qmesh(node.dataDir, "workflow", "export", Changed.name);
+  const exported = await qmesh(node.dataDir, "workflow", "export", Changed.name, "a");
   assert.equal(await node.replayRuns(Changed, code("charge", true), exported, { version: 2 }), 1);
   await assert.rejects(node.replayRuns(Changed, code("pay", false), exported), { code: "FAILED_PRECONDITION", message: /charge/ });
 });
@@ -257,10 +257,10 @@ test("an export replays against a patch, and not against a renamed step", async 
 test("a schedule starts runs with its input", async () => {
   const Report = workflow("test.Report", { input: z.object({ days: z.int64() }) });
   const started = deferred<[string, bigint]>();
-  const schedules = { daily: { cron: "0 9 * * *", zone: "Europe/Berlin", input: { days: 7n } } };
-  await serve(Report, async (flow, { days }) => void (await flow.step("report", () => started.resolve([flow.id, days]))), { schedules });
-  await node.skipTime(DAY);
+  const schedules = { often: { cron: "* * * * * *", zone: "Europe/Berlin", input: { days: 7n } } };
+  const served = await serve(Report, async (flow, { days }) => void (await flow.step("report", () => started.resolve([flow.id, days]))), { schedules });
   const [id, days] = await started.promise;
-  assert.match(id, /^daily\//);
+  await served.close();
+  assert.match(id, /^often\//);
   assert.equal(days, 7n);
 });

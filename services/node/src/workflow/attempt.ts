@@ -93,8 +93,9 @@ function attemptOf(invocation: Invocation, [, , id, number, stored]: Frame): Att
     async heartbeat(checkpoint) {
       if (checkpoint !== undefined) latest = writePlain(checkpoint, badCheckpoint);
       if (invocation.session.hasEnded) return;
+      const args = { attempt_id: id, attempt_number: number, checkpoint: latest ?? null };
       try {
-        if (await operate("heartbeat", { attempt_id: id, checkpoint: latest ?? null }, invocation.session)) invocation.interrupt();
+        if (await operate("heartbeat", args, invocation.session)) invocation.interrupt();
       } catch (error) {
         // The node's death has aborted the signal, which is all that a heartbeat would tell.
         if (!invocation.session.hasEnded) throw error;
