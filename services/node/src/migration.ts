@@ -2,43 +2,96 @@
 
 import type { Definition } from "./entity.js";
 import { Fault } from "./invocation.js";
-import { admits, layoutOf } from "./layout.js";
+import { layoutOf } from "./layout.js";
 import { at, type Path } from "./paths.js";
-import { andThen, type Schema } from "./schema.js";
+import { type Output, type Reject, type Schema, validate } from "./schema.js";
 import { validateWhole } from "./stability.js";
-import { difference, droppedFields, type Fields, partOf } from "./values.js";
+import { difference, droppedFields } from "./values.js";
+
+type Migration = (old: never) => unknown;
+
+/** Maximum fields of one migration that get a warning. */
+const WARNINGS_MAX = 16;
+const DROPPED = "the new schema lacks this field: return the value under its new name, or leave it out";
+
+const oldSchemas = new WeakMap<Migration, Schema>();
+const warnedFields = new WeakMap<Migration, Set<PropertyKey>>();
 
 const incompatible = (message: string, options?: ErrorOptions) => new Fault("not_executed", "incompatible", message, options);
 
-/** Returns the valid state in the current version, in a promise only if the schema is asynchronous. */
-export function migrate({ schema, version, migrations }: Definition, from: number, old: unknown): unknown {
-  const migration = migrations?.[from];
-  if (!migration) throw incompatible(`the stored state is invalid: it has version ${from}, and this worker has no migration to version ${version}`);
-  let migrated: unknown;
-  try {
-    migrated = layoutOf(schema).restore(migration(old as never));
-  } catch (cause) {
-    throw incompatible(`the migration from version ${from} failed`, { cause });
-  }
-  const reject = (issues: string) => incompatible(`the migration from version ${from} returned an invalid state: ${issues}`);
-  return andThen(validateWhole(schema, migrated, reject), (valid) => {
-    for (const path of droppedFields(migrated, valid)) {
-      const name = newName(schema, migrated, valid, path);
-      if (name) throw reject(at(path, `the schema lacks this field, and ${name} is not set: return the value under its new name, or leave it out`));
-    }
-    return valid;
-  });
+/** Declares a migration with the schema of its version. It gets the state in that type, and may return no field that the new schema lacks. */
+export function migration<S extends Schema, State>(schema: S, convert: (old: Output<S>) => State): (old: never) => State {
+  if (!schema?.["~standard"]?.jsonSchema) throw new TypeError("the old state's schema must implement Standard JSON Schema");
+  if (typeof convert !== "function") throw new TypeError("pass the old schema and a function, as in migration(Old, (old) => …)");
+  // A schema that cannot be stored fails now, and not when an old entity is called.
+  layoutOf(schema);
+  const declared: (old: never) => State = (old) => convert(old);
+  oldSchemas.set(declared, schema);
+  return declared;
 }
 
-/** A dropped field looks renamed if it would fit another one, which the migration has not set. Otherwise it is a leftover of `...old`. */
-function newName(schema: Schema, migrated: unknown, valid: unknown, path: Path): string | undefined {
-  const layout = layoutOf(schema);
-  const parent = path.slice(0, -1);
-  const [given, kept] = [migrated, valid].map((state) => parent.reduce(partOf, state) as Fields);
-  const value = path.reduce(partOf, migrated);
-  return layout
-    .typesAt(migrated, parent)
-    .flatMap(({ properties = {} }) => Object.keys(properties))
-    .filter((name) => !Object.hasOwn(given, name) && difference(value, kept[name]))
-    .find((name) => layout.typesAt(migrated, [...parent, name]).some((type) => admits(type, value)));
+/** Resolves to the valid state in the current version. */
+export async function migrate({ schema, version, migrations }: Definition, from: number, old: unknown): Promise<unknown> {
+  const convert = migrations?.[from];
+  if (!convert) throw incompatible(`the stored state is invalid: it has version ${from}, and this worker has no migration to version ${version}`);
+  const run = new Run(schema, from, convert);
+  const oldSchema = oldSchemas.get(convert);
+  return oldSchema ? run.withSchema(oldSchema, old) : run.withoutSchema(old);
+}
+
+class Run {
+  readonly #reject: Reject = (issues) => incompatible(`the migration from version ${this.from} returned an invalid state: ${issues}`);
+
+  constructor(
+    private readonly schema: Schema,
+    private readonly from: number,
+    private readonly convert: Migration,
+  ) {}
+
+  async withSchema(oldSchema: Schema, stored: unknown): Promise<unknown> {
+    const unreadable = (issues: string) => incompatible(`the stored state does not fit the schema of the migration from version ${this.from}: ${issues}`);
+    const migrated = await this.#call(await validateWhole(oldSchema, layoutOf(oldSchema).restore(stored), unreadable));
+    const state = await validateWhole(this.schema, migrated, this.#reject);
+    const [dropped] = droppedFields(migrated, state);
+    if (dropped) throw this.#reject(at(dropped, DROPPED));
+    return state;
+  }
+
+  /**
+   * The host passes a small `bigint` of an older version as a number. The current schema suggests where, but the field
+   * may have been a number then. So its types apply only if the migration fails on the state as it is.
+   */
+  async withoutSchema(stored: unknown): Promise<unknown> {
+    const layout = layoutOf(this.schema);
+    const typed = layout.restore(stored);
+    const migrated = difference(stored, typed) ? await this.#callUntyped(stored).catch(() => this.#call(typed)) : await this.#call(stored);
+    const restored = layout.restore(migrated);
+    const state = await validateWhole(this.schema, restored, this.#reject);
+    // A field that the schema lacks may be a forgotten rename, or a leftover of `...old` that is meant to go.
+    for (const path of droppedFields(restored, state)) this.#warn(path);
+    return state;
+  }
+
+  async #callUntyped(stored: unknown): Promise<unknown> {
+    const migrated = await this.#call(stored);
+    await validate(this.schema, migrated, this.#reject);
+    return migrated;
+  }
+
+  async #call(old: unknown): Promise<unknown> {
+    try {
+      return await this.convert(old as never);
+    } catch (cause) {
+      const lacksTypes = !oldSchemas.has(this.convert) && /BigInt/.test(String(cause));
+      const remedy = lacksTypes ? ": it mixes a number and a bigint; declare the old types with migration(OldSchema, (old) => …)" : "";
+      throw incompatible(`the migration from version ${this.from} failed${remedy}`, { cause });
+    }
+  }
+
+  #warn(path: Path): void {
+    const fields = warnedFields.get(this.convert) ?? new Set();
+    if (fields.has(path.at(-1)!) || fields.size === WARNINGS_MAX) return;
+    warnedFields.set(this.convert, fields.add(path.at(-1)!));
+    console.warn(`qmesh: the migration from version ${this.from} drops a value: ${at(path, DROPPED)}`);
+  }
 }

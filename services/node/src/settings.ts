@@ -16,9 +16,12 @@ export function merged(...layers: (Settings | undefined)[]): Settings {
   return Object.fromEntries(entries.map(([name, value]) => [snakeCase(name).replaceAll("_", "-"), value]));
 }
 
+export function defaultName(): string {
+  return parse(process.argv[1] ?? "").name || "node";
+}
+
 export function flags(settings: Settings): string[] {
-  const defaultName = parse(process.argv[1] ?? "").name || "node";
-  return Object.entries(merged({ defaultName }, settings)).flatMap(([name, value]) => {
+  return Object.entries(merged({ defaultName: defaultName() }, settings)).flatMap(([name, value]) => {
     const flag = `--${name}`;
     if (value === false) return [];
     return value === true ? [flag] : [value].flat().map((item) => `${flag}=${item}`);

@@ -1,9 +1,10 @@
 // Checks that validation loses no part of a value, and that its reader sees the same value.
 
-import { layoutOf, type Side } from "./layout.js";
+import { type Layout, layoutIfAny, layoutOf, type Side } from "./layout.js";
 import { at } from "./paths.js";
 import { andThen, type Reject, type Schema, validate } from "./schema.js";
 import { difference, droppedFields, kindOf, mapLeaves, partOf, typeName } from "./values.js";
+import { isPlain } from "./zod-plain.js";
 
 const NO_TRANSFORM = "remove the transform from the schema, and convert the value in the method";
 const PLAIN_DATA = "store plain data, such as a string, or declare the type in the schema";
@@ -11,9 +12,14 @@ const DISTINCT_VARIANTS = "use z.discriminatedUnion(), or put the variant with m
 
 /** Validates a value, and refuses it if a union drops a field because an earlier variant fits too. */
 export function validateWhole(schema: Schema, value: unknown, reject: Reject, side: Side = "input"): unknown {
+  return isPlain(schema) ? validate(schema, value, reject) : validateIn(layoutOf(schema, side), schema, value, reject);
+}
+
+function validateIn(layout: Layout, schema: Schema, value: unknown, reject: Reject): unknown {
+  if (!layout.hasUnions) return validate(schema, value, reject);
   return andThen(validate(schema, value, reject), (valid) => {
     for (const path of droppedFields(value, valid)) {
-      const variants = layoutOf(schema, side).typesAt(value, path.slice(0, -1)).filter(({ properties }) => properties);
+      const variants = layout.typesAt(value, path.slice(0, -1)).filter(({ properties }) => properties);
       const isShadowed = variants.findIndex(({ properties }) => partOf(properties, path.at(-1)!)) > 0;
       if (isShadowed) throw reject(at(path, `an earlier variant of the union fits too, and would drop this field: ${DISTINCT_VARIANTS}`));
     }
@@ -23,13 +29,19 @@ export function validateWhole(schema: Schema, value: unknown, reject: Reject, si
 
 /** Validates what the host has passed to a service: arguments, an item or a state. */
 export function validateReceived(schema: Schema, value: unknown, reject: Reject): unknown {
-  return validateWhole(schema, layoutOf(schema).restore(value), reject);
+  return validateWhole(schema, isPlain(schema) ? value : layoutOf(schema).restore(value), reject);
+}
+
+/** Validates what the host has passed to a client: a result or an item. */
+export function validateAnswer(schema: Schema, value: unknown, reject: Reject): unknown {
+  const layout = isPlain(schema) ? undefined : layoutIfAny(schema, "input");
+  return layout ? validateIn(layout, schema, layout.restore(value), reject) : validate(schema, value, reject);
 }
 
 /** Validates a result, which a client with the same contract validates again. */
 export function validateResult(schema: Schema, result: unknown, reject: Reject): unknown {
   return andThen(validateWhole(schema, result, reject, "output"), (valid) => {
-    if (!difference(result, valid)) return valid;
+    if (isPlain(schema) || !difference(result, valid)) return valid;
     return andThen(schema["~standard"].validate(valid), (again) => {
       // Such a client reports issues itself, and other callers get the result as it is.
       const change = again.issues ? undefined : difference(valid, again.value);
@@ -41,6 +53,7 @@ export function validateResult(schema: Schema, result: unknown, reject: Reject):
 
 /** Throws unless the next turn would see this state, which must be valid and encodable. */
 export function checkReload(schema: Schema, state: unknown, reject: Reject): void | Promise<void> {
+  if (isPlain(schema)) return;
   const unreadable = (issues: string) => reject(`the next turn could not read it (${issues}): use a schema that accepts its own output, with null for undefined in an array`);
   return andThen(validate(schema, asLoaded(schema, state), unreadable), (reloaded) => {
     const change = difference(state, reloaded);

@@ -2,6 +2,7 @@
 
 import { Buffer } from "node:buffer";
 
+import { hidesData, membersOf } from "./instances.js";
 import type { Path } from "./paths.js";
 
 export type Fields = Record<string, unknown>;
@@ -18,15 +19,8 @@ export function kindOf(value: unknown): string {
 }
 
 export function hasFields(value: unknown): value is Fields {
-  return kindOf(value) === "Object";
-}
-
-/** Returns the methods and accessors that an object has from its classes. */
-function membersOf(value: object): [string, PropertyDescriptor][] {
-  const prototype: object | null = Object.getPrototypeOf(value);
-  if (!prototype || !Object.getPrototypeOf(prototype)) return [];
-  const own = Object.entries(Object.getOwnPropertyDescriptors(prototype)).filter(([name]) => name !== "constructor");
-  return [...own, ...membersOf(prototype)];
+  if (typeof value !== "object" || value === null) return false;
+  return Object.getPrototypeOf(value) === Object.prototype || kindOf(value) === "Object";
 }
 
 /** Names the type of a value for a message. */
@@ -40,28 +34,6 @@ export function typeName(value: unknown): string {
 export function lossOf(value: object): string | undefined {
   if (hasFields(value) && !hidesData(value)) return undefined;
   return `this ${typeName(value)} cannot be sent, because its data is not in public fields: copy the data into a plain object, an array or a string`;
-}
-
-/** Rebuilds an instance from its public fields, and tests whether its getters and `toJSON` still work. */
-function hidesData(instance: object): boolean {
-  const members = membersOf(instance);
-  if (members.length === 0) return false;
-  if (Object.keys(instance).length === 0) return true;
-  const fields = Object.entries(Object.getOwnPropertyDescriptors(instance)).filter(([, { enumerable }]) => enumerable);
-  const rebuilt: object = Object.create(Object.getPrototypeOf(instance), Object.fromEntries(fields));
-  return members.some(([name, { get, value }]) => {
-    const read = name === "toJSON" ? value : get;
-    return typeof read === "function" && !yieldsValue(read, rebuilt) && yieldsValue(read, instance);
-  });
-}
-
-function yieldsValue(read: () => unknown, self: object): boolean {
-  try {
-    return read.call(self) !== undefined;
-  } catch {
-    // Reading a private field of an object that lacks it throws.
-    return false;
-  }
 }
 
 /** Finds the first part in which two values differ. An undefined field equals an absent one. */
@@ -99,8 +71,11 @@ export function partOf(value: unknown, key: PropertyKey): unknown {
 function sharedKeys(before: unknown, after: unknown): Iterable<PropertyKey> | undefined {
   if (Array.isArray(before) && Array.isArray(after)) return before.length === after.length ? before.keys() : undefined;
   if (!hasFields(before) || !hasFields(after)) return undefined;
-  const isSameType = Object.getPrototypeOf(before) === Object.getPrototypeOf(after) || membersOf(before).length + membersOf(after).length === 0;
-  return isSameType ? [...Object.keys(before), ...Object.keys(after).filter((key) => !Object.hasOwn(before, key))] : undefined;
+  const isSameType = Object.getPrototypeOf(before) === Object.getPrototypeOf(after) || (membersOf(before).isEmpty && membersOf(after).isEmpty);
+  if (!isSameType) return undefined;
+  const keys = Object.keys(before);
+  for (const key of Object.keys(after)) if (!Object.hasOwn(before, key)) keys.push(key);
+  return keys;
 }
 
 function isSameLeaf(before: unknown, after: unknown): boolean {
@@ -112,6 +87,7 @@ function isSameLeaf(before: unknown, after: unknown): boolean {
 
 /** Copies a value into plain arrays and objects, and replaces its empty arrays and other parts. `path` is valid only during `replace`. */
 export function mapLeaves(value: unknown, replace: (leaf: unknown, path: Path) => unknown, path: PropertyKey[] = []): unknown {
+  if (typeof value !== "object" || value === null) return replace(value, path);
   const visit = (part: unknown, key: PropertyKey) => {
     path.push(key);
     const copy = mapLeaves(part, replace, path);
@@ -119,6 +95,13 @@ export function mapLeaves(value: unknown, replace: (leaf: unknown, path: Path) =
     return copy;
   };
   if (Array.isArray(value) && value.length > 0) return Array.from(value, visit);
-  if (hasFields(value)) return Object.fromEntries(Object.entries(value).map(([key, part]) => [key, visit(part, key)]));
-  return replace(value, path);
+  return hasFields(value) ? mapFields(value, visit) : replace(value, path);
+}
+
+/** Copies an object's public fields into a plain object, and replaces their values. */
+export function mapFields(fields: Fields, replace: (part: unknown, name: string) => unknown): Fields {
+  // Unlike an assignment to a new object, this keeps a field named `__proto__`.
+  const copy = { ...fields };
+  for (const name of Object.keys(copy)) copy[name] = replace(copy[name], name);
+  return copy;
 }

@@ -10,7 +10,8 @@ import { kindOf, lossOf } from "./values.js";
 
 const BUFFER_BYTES = 64 * 1024;
 /** Maximum nesting of a value. This also stops a cycle. */
-const DEPTH_MAX = 120;
+export const DEPTH_MAX = 120;
+export const TOO_DEEP = `the value has a cycle, or more than ${DEPTH_MAX} levels`;
 /** Below this length, a loop copies a string faster than a native call. */
 const SHORT_STRING = 32;
 
@@ -82,7 +83,7 @@ export class Writer {
     else if (typeof value === "boolean") this.#buffer[this.#end++] = value ? 0xc3 : 0xc2;
     else if (typeof value === "bigint") this.#bigint(value);
     else if (typeof value !== "object") throw new EncodeError(`a ${typeof value} cannot be sent: leave it out`);
-    else if (depth > DEPTH_MAX) throw new EncodeError(`the value has a cycle, or more than ${DEPTH_MAX} levels`);
+    else if (depth > DEPTH_MAX) throw new EncodeError(TOO_DEEP);
     else if (Array.isArray(value)) {
       const { length } = value;
       this.#count(length, 0x90, 0xdc);
@@ -102,7 +103,10 @@ export class Writer {
 
   #instance(value: object, depth: number): void {
     const kind = kindOf(value);
-    if (kind === "Date") return this.#string((value as Date).toISOString());
+    if (kind === "Date") {
+      if (Number.isNaN(Number(value))) throw new EncodeError("the date is invalid: send null or a valid one");
+      return this.#string((value as Date).toISOString());
+    }
     if (kind === "Uint8Array") {
       this.#length((value as Uint8Array).length, 0xc4);
       return this.#bytes(value as Uint8Array);

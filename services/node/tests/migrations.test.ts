@@ -1,0 +1,67 @@
+// A migration gets and returns a state without loss.
+
+import assert from "node:assert/strict";
+import { after, mock, test } from "node:test";
+
+import { testNode } from "@qmesh/node/testing";
+import { bytes } from "@qmesh/node/zod";
+import { z } from "zod";
+
+import { migrated } from "./cell.js";
+
+const node = await testNode();
+after(() => node.close());
+// The worker logs every refusal.
+mock.method(console, "error", () => {});
+
+const Account = z.object({ cents: z.int64().default(0n) });
+
+test("a migration keeps bigints", async () => {
+  const Event = z.discriminatedUnion("kind", [z.object({ kind: z.literal("a"), n: z.int64() }), z.object({ kind: z.literal("b"), n: z.int() })]);
+  const Before = z.object({ cents: z.int64().default(0n), events: z.array(Event).default([]), sums: z.record(z.string(), z.uint64().nullable()).default({}) });
+  const state = { cents: 5n, events: [{ kind: "a", n: 2n ** 40n }, { kind: "b", n: 2 ** 40 }], sums: { x: 2n ** 64n - 1n, y: 0n, z: null } };
+  const { turn } = await migrated(Before, state, Before.extend({ note: z.string().default("") }), (old) => ({ ...old, note: "new" }));
+  assert.deepEqual([await turn(), await turn()], [{ ...state, note: "new" }, { ...state, note: "new" }]);
+});
+
+test("a migration keeps empty bytes", async () => {
+  const State = z.object({ data: bytes().optional(), list: z.array(z.int()).default([]) });
+  const state = { data: new Uint8Array(), list: [] };
+  assert.deepEqual(await (await migrated(State, state, State, (old) => old)).turn(), state);
+});
+
+test("a migration computes with a field that is still a bigint", async () => {
+  const Now = Account.extend({ isEmpty: z.boolean().default(false) });
+  const adding = await migrated(Account, { cents: 5n }, Now, (old) => ({ cents: old.cents + 1n }));
+  assert.deepEqual(await adding.turn(), { cents: 6n, isEmpty: false });
+  const comparing = await migrated(Account, { cents: 5n }, Now, (old) => Object.assign(old, { isEmpty: old.cents !== 5n }));
+  assert.deepEqual(await comparing.turn(), { cents: 5n, isEmpty: false });
+});
+
+test("a migration still gets a number that it makes a bigint", async () => {
+  const Narrow = z.object({ cents: z.int32().default(0) });
+  const { turn } = await migrated(Narrow, { cents: 5 }, Account, (old) => ({ cents: BigInt(old.cents === 5 ? old.cents * 100 : 0) }));
+  assert.deepEqual(await turn(), { cents: 500n });
+});
+
+test("a migration that renames a bigint keeps it, and is told how to compute with it", async () => {
+  const Now = z.object({ mills: z.int64().default(0n) });
+  assert.deepEqual(await (await migrated(Account, { cents: 5n }, Now, (old) => ({ mills: old.cents }))).turn(), { mills: 5n });
+  const { turn } = await migrated(Account, { cents: 5n }, Now, (old) => ({ mills: old.cents * 10n }));
+  await assert.rejects(turn(), { outcome: "notExecuted", message: /migration\(OldSchema/ });
+});
+
+test("an asynchronous migration is awaited", async () => {
+  const { turn } = await migrated(Account, { cents: 5n }, Account, async (old) => old);
+  assert.deepEqual(await turn(), { cents: 5n });
+});
+
+test("a migration may drop a field by spreading, with one warning", async (t) => {
+  const warn = t.mock.method(console, "warn", () => {});
+  const Before = z.object({ rows: z.array(z.object({ taken: z.int32() })).default([]) });
+  const Now = z.object({ rows: z.array(z.object({ reserved: z.int32().default(0) })).default([]) });
+  const { turn } = await migrated(Before, { rows: [{ taken: 3 }, { taken: 4 }] }, Now, (old) => ({ ...old }));
+  assert.deepEqual(await turn(), { rows: [{ reserved: 0 }, { reserved: 0 }] });
+  assert.equal(warn.mock.callCount(), 1);
+  assert.match(warn.mock.calls[0].arguments[0], /version 1 drops a value: rows\[0\].taken: .*new name/);
+});
