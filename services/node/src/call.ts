@@ -2,6 +2,7 @@
 
 import { AsyncResource } from "node:async_hooks";
 
+import { asDeclared } from "./arguments.js";
 import { serviceError } from "./error-data.js";
 import { type CallError, codeName, Failure, marked, messageOf, type Outcome, StreamError } from "./errors.js";
 import type { Feature } from "./features.js";
@@ -9,9 +10,10 @@ import { Invocation } from "./invocation.js";
 import { camelCase } from "./names.js";
 import { type CallOptions, wireOptions } from "./options.js";
 import { CALL, CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, OPEN_CALLS_MAX, REPLY } from "./protocol.js";
-import { andThen, type Schema, validate } from "./schema.js";
+import { andThen, type Schema } from "./schema.js";
 import type { Scope } from "./scope.js";
 import type { Session } from "./session.js";
+import { validateAnswer } from "./stability.js";
 import { Inbound, type Items, Outbound } from "./streams.js";
 import { activeTrace } from "./telemetry.js";
 import { encode, TooLargeError } from "./writer.js";
@@ -22,6 +24,8 @@ export interface Target {
   readonly method: string;
   /** Whether the method returns a stream. With `any`, the host tells. */
   readonly download: boolean | "any";
+  /** The schema of the arguments. */
+  readonly input?: Schema;
   /** The schema of the result, or of an item of the stream. */
   readonly schema?: Schema;
   /** Whether to drop the result. */
@@ -97,6 +101,7 @@ export class Call {
       if (typeof this.args !== "object" || this.args === null || Array.isArray(this.args)) {
         throw new TypeError("the arguments must be an object with a field for each parameter");
       }
+      if (target.input) this.args = asDeclared(target.input, this.args);
       const trace = activeTrace(scope) ?? (parent ? undefined : scope);
       if (options || trace || this.items || target.download) {
         this.#wire = wireOptions(options, trace);
@@ -221,7 +226,7 @@ export class Call {
   #succeed(value: unknown): void {
     const { schema, isVoid } = this.target;
     try {
-      this.#resolve(schema ? validate(schema, value, badReply) : isVoid ? undefined : value);
+      this.#resolve(schema ? validateAnswer(schema, value, badReply) : isVoid ? undefined : value);
     } catch (error) {
       this.#reject(error);
     }
@@ -233,7 +238,7 @@ export class Call {
     const { schema } = this.target;
     return (this.#download ??= new Inbound(
       (count) => this.#session!.send([CREDIT, this.#id, count]),
-      schema && ((item) => validate(schema, item, badReply)),
+      schema && ((item) => validateAnswer(schema, item, badReply)),
       () => this.cancel(),
     ));
   }

@@ -68,12 +68,13 @@ export function merge(defaults: CallOptions | undefined, options: CallOptions | 
 function targetsOf(contract: Contract): [string, Target][] {
   let found = targets.get(contract);
   if (!found) {
-    found = Object.entries(contract.methods).map(([name, { output, download, oneWay, errorData }]) => [
+    found = Object.entries(contract.methods).map(([name, { input, output, download, oneWay, errorData }]) => [
       name,
       {
         service: contract.name,
         method: snakeCase(name),
         download: Boolean(download),
+        input,
         schema: output ?? download,
         isVoid: !output,
         oneWay: Boolean(oneWay),

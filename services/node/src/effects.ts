@@ -1,5 +1,6 @@
 // What an entity commits together with its state.
 
+import { asDeclared } from "./arguments.js";
 import { merge, storableBinding } from "./client.js";
 import { Invocation } from "./invocation.js";
 import { type Payload, type SendOptions, wireMessage } from "./messages.js";
@@ -25,8 +26,9 @@ export function afterCommit<A>(
   const turn = writingTurn("afterCommit");
   const binding = storableBinding(method, "afterCommit(client(Stock).reserve, { count: 1 })");
   const { untilOk = false, ...rest } = options ?? {};
-  const { service, method: name } = binding.target;
-  (turn.outbox ??= []).push(encode([service, name, wireOptions(merge(binding.defaults, rest)), encode(args ?? {}), Boolean(untilOk)]));
+  const { service, method: name, input } = binding.target;
+  const given = input ? asDeclared(input, args) : args;
+  (turn.outbox ??= []).push(encode([service, name, wireOptions(merge(binding.defaults, rest)), encode(given ?? {}), Boolean(untilOk)]));
 }
 
 /** Sends a message to a mailbox once this turn has committed, also after a crash. A turn that fails sends nothing. */

@@ -2,8 +2,9 @@
 
 import type { Contract } from "./contract.js";
 import { type CallError, codeName, Failure, messageOf, ServiceError } from "./errors.js";
-import { type Output, type Schema, validate } from "./schema.js";
+import { type Output, type Schema } from "./schema.js";
 import { settle } from "./settle.js";
+import { validateAnswer } from "./stability.js";
 import { partOf } from "./values.js";
 
 /** The data of a method's errors: `ErrorData<typeof Stock, "reserve">`. */
@@ -32,7 +33,7 @@ export function serviceError(code: number, message: string, value: unknown, sche
   if (data === undefined || data === null) return error;
   if (!schema) return Object.assign(error, { data });
   return settle<unknown, CallError>(
-    () => validate(schema, data, (issues) => new TypeError(issues)),
+    () => validateAnswer(schema, data, (issues) => new TypeError(issues)),
     (valid) => {
       schemas.set(error, schema);
       return Object.assign(error, { data: valid });

@@ -12,6 +12,7 @@ export { find, type FindOptions, type Keys } from "./find.js";
 export { type Change, type Entry, map, type ReplicatedMap } from "./maps.js";
 export { consume, publish, send, subscribe } from "./messages.js";
 export type { ConsumeOptions, MailboxMessage, Message, Payload, PublishOptions, SendOptions, TopicMessage } from "./messages.js";
+export { migration } from "./migration.js";
 export type { CallOptions } from "./options.js";
 export type { Schema } from "./schema.js";
 export { serve, type ServeOptions } from "./serve.js";

@@ -11,6 +11,7 @@ import { Invocation, type Offer } from "./invocation.js";
 import { type Command, launch } from "./launch.js";
 import { FAILURE, type Frame, INVOKE, PING, PONG } from "./protocol.js";
 import type { Settings } from "./settings.js";
+import { checkForStrandedState } from "./stranded.js";
 
 /** How often to run the command if its node turns out to be shutting down. */
 const ATTACH_ATTEMPTS = 10;
@@ -20,6 +21,8 @@ export interface Attachment extends Command {
   signals: boolean;
   /** The source of `flags`. */
   settings: Settings;
+  /** The settings of the last call of `configure`. */
+  latest?: Settings;
   /** The settings of a test node that `configure` cannot change. */
   pinned?: Settings;
 }
@@ -124,6 +127,7 @@ export class Session implements Listener {
   }
 
   async #attach(attachment: Attachment): Promise<void> {
+    if (attachment.latest && !attachment.pinned) await checkForStrandedState(attachment.settings, attachment.latest);
     for (let attempt = 1; ; attempt++) {
       const fault = await new Connection(await launch(attachment), attachment.linger, this).opened;
       if (!fault) return;

@@ -54,7 +54,7 @@ let leaveCount = 0;
  */
 export function configure(settings: Settings, { linger, signals }: WorkerOptions = {}): void {
   const options = { linger: linger ?? configured?.linger, signals: signals ?? configured?.signals };
-  attachWith({ ...configured, ...attachmentFor(merged(configured?.settings, settings, configured?.pinned), options) });
+  attachWith({ ...configured, ...attachmentFor(merged(configured?.settings, settings, configured?.pinned), options), latest: settings });
 }
 
 export function attachmentFor(settings: Settings, { linger, signals = true }: WorkerOptions): Attachment {

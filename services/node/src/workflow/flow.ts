@@ -1,11 +1,12 @@
 // The operations that a workflow's function can make.
 
+import { asDeclared } from "../arguments.js";
 import { merge, storableBinding } from "../client.js";
 import { messageOf } from "../errors.js";
 import { checkKeys, milliseconds, wireOptions } from "../options.js";
-import { andThen, type Input, type Output, type Schema, validate } from "../schema.js";
+import { andThen, type Input, type Output, type Schema } from "../schema.js";
 import { settle } from "../settle.js";
-import { validateReceived, validateResult } from "../stability.js";
+import { validateAnswer, validateReceived, validateResult } from "../stability.js";
 import { kindOf } from "../values.js";
 import { type Attempt, Step } from "./attempt.js";
 import type { Execution } from "./execution.js";
@@ -89,7 +90,7 @@ export class Flow<T extends WorkflowTypes = WorkflowTypes> {
       const { schema, isVoid, errorData } = target;
       return {
         command: ["call", name, ...elements, wirePolicy(options ?? {})],
-        decode: isVoid ? undefined : (value) => (schema ? validate(schema, value, invalid(`result of the call ${name}`)) : value),
+        decode: isVoid ? undefined : (value) => (schema ? validateAnswer(schema, value, invalid(`result of the call ${name}`)) : value),
         errorData,
       };
     });
@@ -136,7 +137,7 @@ export class Flow<T extends WorkflowTypes = WorkflowTypes> {
       const encoded = encodeOr(input, invalid("input"));
       return {
         command: ["child", name, workflow.name, options?.id, typeOf(inputSchema, "input"), encoded, outputType(output)],
-        decode: output && ((value) => validate(output, value, invalid(`output of the child ${name}`))),
+        decode: output && ((value) => validateAnswer(output, value, invalid(`output of the child ${name}`))),
       };
     });
   }
@@ -245,5 +246,6 @@ function storedCall(use: string, method: unknown, args: unknown = {}, { key, met
   const { target, defaults } = storableBinding(method, `flow.${use}("reserve", client(Stock).reserve, { count: 1 })`);
   if (kindOf(args) !== "Object") throw new TypeError("the arguments must be an object with a field for each parameter");
   const options = wireOptions(merge(defaults, { key, metadata }));
-  return { target, elements: [target.service, target.method, options, encodeOr(args, invalid("arguments"))] };
+  const given = target.input ? asDeclared(target.input, args) : args;
+  return { target, elements: [target.service, target.method, options, encodeOr(given, invalid("arguments"))] };
 }

@@ -6,8 +6,8 @@ import type { Target } from "../call.js";
 import { Failure, ServiceError } from "../errors.js";
 import { type CallOptions, checkKeys } from "../options.js";
 import { HOST } from "../protocol.js";
-import { andThen, type Schema, validate } from "../schema.js";
-import { validateWhole } from "../stability.js";
+import { andThen, type Schema } from "../schema.js";
+import { validateAnswer, validateWhole } from "../stability.js";
 import { call, waitFor } from "../worker.js";
 import type { Encoded } from "../writer.js";
 import { RunError } from "./errors.js";
@@ -109,7 +109,7 @@ export class Run<T extends WorkflowTypes = WorkflowTypes> {
       const end = ENDS.find((status) => status === error.error);
       throw end ? new RunError(end, error.message) : error;
     }
-    return schema && validate(schema, value, (issues) => new Failure("unknown", "badReply", "INTERNAL", `the ${part} is invalid: ${issues}`));
+    return schema && validateAnswer(schema, value, (issues) => new Failure("unknown", "badReply", "INTERNAL", `the ${part} is invalid: ${issues}`));
   }
 }
 

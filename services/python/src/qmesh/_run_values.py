@@ -45,7 +45,7 @@ class RecordedCodec(CheckedCodec):
     def encode(self, value: Any) -> msgspec.Raw:
         raw = self.write(value)
         read = self.read_back(raw)
-        self._compare(value, read)
+        self.compare(value, read)
         return self.write(read) if self._is_rewritten else raw
 
     def decode_whole(self, raw: msgspec.Raw) -> Any:
