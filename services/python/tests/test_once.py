@@ -32,7 +32,7 @@ async def test_each_kind_of_call_in_a_consumer_has_the_scope_of_its_mailbox(
     async with qmesh.serve(Counter, visit):
         await qmesh.send("visits", "", id="m")
         assert await counts.get() == [1] * 5
-        for scope, count in [("consumer/visits", 1), (None, 2)]:
+        for scope, count in [("consumer/visits", 1), ("other", 2)]:
             assert (
                 await qmesh.client(Counter, key="a", idempotency_key="m", idempotency_scope=scope).add()
                 == count
@@ -40,6 +40,8 @@ async def test_each_kind_of_call_in_a_consumer_has_the_scope_of_its_mailbox(
             assert (
                 await qmesh.Map("visits", int, idempotency_key="m", idempotency_scope=scope).add("a") == count
             )
+        # The node's other calls share the key, as they did before it had a scope.
+        assert await qmesh.client(Counter, key="a", idempotency_key="m").add() == 1
 
 
 async def test_a_redelivery_on_another_node_books_once(qmesh_node: TemporaryNode, site: Site) -> None:

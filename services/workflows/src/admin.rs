@@ -5,6 +5,7 @@ mod stored;
 mod views;
 
 use std::{
+    future::pending,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -94,6 +95,7 @@ pub(crate) fn server(
         .started(async |stored: &mut Stored, cx: &Context| {
             let (stored, node) = (stored.clone(), cx.node_ref());
             let Stored { workflow, catalog, settings } = stored.clone();
+            cx.spawn_named("serving", settings.serving.track_future(pending::<()>()));
             let sweeper = Sweeper { workflow, catalog, settings };
             cx.supervise("sweep", move || sweeper.clone().run(node.clone()));
             let counters = Counters::of(&cx.node_ref(), &stored.workflow);

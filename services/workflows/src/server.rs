@@ -8,7 +8,7 @@ use std::{
 };
 
 use qmesh::{
-    Server,
+    Failure, Outcome, Reason, Server,
     durable::{Schedule, Store},
     outside::RateLimit,
 };
@@ -136,9 +136,20 @@ impl WorkflowServer {
             .permits
             .activate
             .get_or_init(|| Box::new(move |id| runs.upgrade().is_some_and(|it| it.wake(id))));
+        let serving = settings.serving.clone();
         let watchers = Arc::new(Watchers::new(Box::new(move |id| {
-            let heads = Arc::clone(&heads);
-            Box::pin(async move { Ok(heads.state(&id).await?.and_then(|state| state.run)) })
+            let (heads, is_served) = (Arc::clone(&heads), !serving.is_empty());
+            Box::pin(async move {
+                // A stream outlasts its service, whose closed store would look like an outage.
+                if !is_served {
+                    return Err(Failure::new(
+                        Outcome::Unknown,
+                        Reason::Moving,
+                        "the instance has stopped; call again",
+                    ));
+                }
+                Ok(heads.state(&id).await?.and_then(|state| state.run))
+            })
         })));
         server
             .named(&*name)

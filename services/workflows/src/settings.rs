@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use tokio_util::task::TaskTracker;
+
 use crate::{clock::TestClock, permits::Permits, schedule::Schedule};
 
 /// How long an ended run stays by default.
@@ -27,6 +29,8 @@ pub(crate) struct Settings {
     /// Whether the function runs in [another process](crate::remote).
     pub(crate) is_remote: bool,
     pub(crate) clock: Option<Arc<TestClock>>,
+    /// Has a task while the node serves the workflow.
+    pub(crate) serving: TaskTracker,
 }
 
 impl Settings {
@@ -48,6 +52,7 @@ impl Default for Settings {
             schedules: BTreeMap::new(),
             is_remote: false,
             clock: None,
+            serving: TaskTracker::new(),
         }
     }
 }
