@@ -11,7 +11,7 @@ import sys
 import threading
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TypeVar
@@ -103,7 +103,11 @@ async def play(prefix: str, folder: Path, name: str) -> tuple[str, list[str]]:
                 except qmesh.ServiceError as error:
                     assert error.code == qmesh.Code.NOT_FOUND and each is not runs[-1]
                     continue
-                assert info["status"] != "blocked", info
+                if info["status"] == "blocked":
+                    # Four kills in a row during one step look like that step's fault, and an operator has to clear it.
+                    assert KILL_EVERY == 1 and "its process has ended" in info["detail"], info
+                    with suppress(qmesh.Failure):
+                        await each.retry()
             if info["status"] in statuses:
                 return info
             await asyncio.sleep(0.02)

@@ -160,7 +160,8 @@ impl Session for Execution {
                     Answer::Failed(failure) => Err(failure.detail().to_owned()),
                 },
                 Err(_late) => Err(format!(
-                    "the worker with the pid {} has not come to the next operation within {}; move long work into a step",
+                    "the worker with the pid {} has not come to the next operation within {}; check whether it is \
+                     paused, or a step blocks its event loop, and move long work into steps",
                     self.offer.worker.pid,
                     HumanDuration(DECISION_TIME_MAX)
                 )),
