@@ -11,7 +11,8 @@ import { testNode } from "@qmesh/node/testing";
 import { z } from "zod";
 
 import { Session } from "../dist/session.js";
-import { deferred, hosts } from "./support.js";
+import { Handover } from "./programs/contracts.js";
+import { deferred, hosts, start, until } from "./support.js";
 
 const Ping = contract("test.Ping", { ping: {} });
 
@@ -37,6 +38,33 @@ test("a run and its caller survive the node's death, and a warm-up is not repeat
   process.kill(hosts(node.dataDir)[0], "SIGKILL");
   assert.deepEqual(await result, ["first 1", "second 2"]);
   assert.equal(counts.warmUp, 1);
+});
+
+test("a run and its caller survive the replacement of the only worker", async (t) => {
+  const node = await testNode();
+  await serve(Ping, { ping() {} });
+  const startWorker = () => start(t, "programs/workflow.js", [], { QMESH_DATA_DIR: node.dataDir, QMESH_NAME: "test" });
+  try {
+    let worker = startWorker();
+    await worker.says("ready");
+    for (const signal of ["SIGTERM", "SIGKILL"] as const) {
+      const old = worker;
+      const run = await Handover.start(signal);
+      const result = run.result({ timeout: 20_000 });
+      await until("the run waits", async () => (await run.status()).status === "waiting");
+      old.child.kill(signal);
+      await old.exited;
+      worker = startWorker();
+      await worker.says("ready");
+      await run.signal("go");
+      assert.deepEqual(await result, [old.child.pid, worker.child.pid]);
+    }
+    worker.child.kill("SIGTERM");
+    await worker.exited;
+  } finally {
+    // The workers' own hooks must run first.
+    t.after(() => node.close());
+  }
 });
 
 test("what an older node lacks is refused with a remedy", async (t) => {

@@ -1,6 +1,6 @@
 // The contracts of the worker program.
 
-import { contract } from "@qmesh/node";
+import { contract, workflow } from "@qmesh/node";
 import { z } from "zod";
 
 export const Probe = contract("test.Probe", {
@@ -14,3 +14,5 @@ export const Counter = contract("test.Counter", {
   addAndHang: {},
   get: { output: z.int32(), reads: true },
 });
+
+export const Handover = workflow("test.Handover", { output: z.array(z.int32()), signals: { go: z.null() } });
