@@ -281,6 +281,14 @@ def test_a_long_run_restarts_at_the_same_place_in_a_replay() -> None:
     assert replay.done(1, is_live=False) == ending
 
 
+def test_a_restart_with_an_invalid_input_blocks_the_run() -> None:
+    async def function(flow: qmesh.Flow, even: Even) -> None:
+        even.number += 1
+        flow.restart(even)
+
+    assert "it is odd" in reason(driver(function).start({"number": 2}))
+
+
 @pytest.mark.parametrize(
     ("misuse", "expected"),
     [

@@ -4,7 +4,9 @@ import asyncio
 import logging
 import os
 import signal
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from decimal import Decimal
@@ -181,6 +183,43 @@ async def test_a_cancelled_step_is_told_and_awaited(node: TemporaryNode, kind: s
             await run.result(timeout=20)
     assert raised.value.status == ("cancelled" if kind == "run" else "failed")
     assert effects == ["started", "ended", "undone"]
+
+
+async def test_a_cancelled_step_that_waits_for_a_thread_never_begins(node: TemporaryNode) -> None:
+    effects: list[str] = []
+    is_released = threading.Event()
+
+    @qmesh.workflow("test.Queued")
+    async def function(flow: qmesh.Flow) -> None:
+        queued = asyncio.create_task(flow.step("charge", effects.append, "charged"))
+        # Attempts reach the worker in their order, so the first one is now in the executor's queue.
+        await asyncio.create_task(flow.step("later", asyncio.sleep, 0))
+        queued.cancel()
+        await asyncio.wait([queued])
+
+    async with qmesh.serve(function):
+        loop = asyncio.get_running_loop()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        busy = loop.run_in_executor(None, is_released.wait)
+        try:
+            await (await function.start("q", None)).result(timeout=10)
+        finally:
+            is_released.set()
+        await asyncio.gather(busy, asyncio.to_thread(effects.append, "idle"))
+    assert effects == ["idle"]
+
+
+async def test_stop_iteration_in_a_thread_fails_the_attempt(node: TemporaryNode) -> None:
+    def first_row() -> int:
+        return next(iter(range(0)))
+
+    @qmesh.workflow("test.Exhausted")
+    async def function(flow: qmesh.Flow) -> int:
+        return await flow.with_policy(attempts=1).step("first", first_row)
+
+    async with qmesh.serve(function):
+        with pytest.raises(qmesh.RunError, match="StopIteration"):
+            await (await function.start("e", None)).result(timeout=10)
 
 
 async def test_repaired_code_continues_a_blocked_run_without_repeating_logs(

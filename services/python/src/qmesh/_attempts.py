@@ -1,7 +1,9 @@
 """Runs one attempt of a step on the program's own event loop, or in a thread."""
 
 import asyncio
+import functools
 import inspect
+from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, TypeVar, overload
 
@@ -130,8 +132,7 @@ async def _run_function(running: Attempt, step: Step) -> Any:
     args, kwargs = step.arguments()
     if inspect.iscoroutinefunction(step.function):
         return await step.function(*args, **kwargs)
-    running._is_in_thread = True
-    result = await asyncio.to_thread(step.function, *args, **kwargs)
+    result = await asyncio.to_thread(_run_in_thread, running, functools.partial(step.function, *args, **kwargs))
     running._is_in_thread = False
     if not inspect.isawaitable(result):
         return result
@@ -139,6 +140,18 @@ async def _run_function(running: Attempt, step: Step) -> Any:
     if running.is_cancelled:
         running._cancel()
     return await result
+
+
+def _run_in_thread(running: Attempt, function: Callable[[], T]) -> T:
+    # `_cancel` uses these two in the opposite order, so it either prevents the function or waits for it.
+    running._is_in_thread = True
+    if running.is_cancelled:
+        raise asyncio.CancelledError
+    try:
+        return function()
+    except StopIteration as error:
+        # A future cannot hold this exception, and would never end.
+        raise RuntimeError("the step's function raised StopIteration") from error
 
 
 def _encode(codec: RecordedCodec, result: Any) -> Raw:

@@ -188,7 +188,14 @@ class Flow(Policy):
 
     def restart(self, input: object = None) -> NoReturn:
         """Leaves the function, and starts it again with an empty journal and the current version."""
-        raise Restart(self._execution.definition.input.codec.encode(input))
+        codec = self._execution.definition.input.codec
+        try:
+            encoded = codec.encode(input)
+            # After the restart, an invalid input would fail the run, whose journal would be gone.
+            codec.decode(encoded)
+        except InvalidValueError as error:
+            self._execution.loop.refuse(f"the input of flow.restart is invalid: {error}")
+        raise Restart(encoded)
 
     def set_progress(self, value: object, hint: object = None) -> None:
         """Shows a value to callers and operators. `hint` is its type, if its class does not tell all of that."""
