@@ -40,12 +40,22 @@ export function validateAnswer(schema: Schema, value: unknown, reject: Reject): 
 
 /** Validates a result, which a client with the same contract validates again. */
 export function validateResult(schema: Schema, result: unknown, reject: Reject): unknown {
-  return andThen(validateWhole(schema, result, reject, "output"), (valid) => {
-    if (isPlain(schema) || !difference(result, valid)) return valid;
+  return validateStable(schema, result, "output", "a client", reject);
+}
+
+/** Validates the input of a workflow's restart. A function usually makes it from its own input, which was validated before. */
+export function validateNextInput(schema: Schema, input: unknown, reject: Reject): unknown {
+  return validateStable(schema, input, "input", "each restart", reject);
+}
+
+/** Refuses a value that a second validation would change again. */
+function validateStable(schema: Schema, value: unknown, side: Side, reader: string, reject: Reject): unknown {
+  return andThen(validateWhole(schema, value, reject, side), (valid) => {
+    if (isPlain(schema) || !difference(value, valid)) return valid;
     return andThen(schema["~standard"].validate(valid), (again) => {
-      // Such a client reports issues itself, and other callers get the result as it is.
+      // A schema that refuses its own output changes nothing unnoticed.
       const change = again.issues ? undefined : difference(valid, again.value);
-      if (change) throw reject(at(change.path, `the schema changes it each time, so a client would get another value: ${NO_TRANSFORM}`));
+      if (change) throw reject(at(change.path, `the schema changes it each time, so ${reader} would get another value: ${NO_TRANSFORM}`));
       return valid;
     });
   });

@@ -206,6 +206,14 @@ test("an invalid input fails a new run, and blocks one with a journal", async ()
   assertBlocks(await execute(Short, ignore).start("long", { isLive: false }), /recorded input no longer fits/);
 });
 
+test("a restart blocks the run if its input is invalid, or would change each time", async () => {
+  const restarted = (cents: z.ZodType<number, number>) =>
+    execute(workflow("test.Loop", { input: z.object({ cents }) }), (flow, { cents }) => flow.restart({ cents: cents + 1 })).start({ cents: 2 });
+  assertBlocks(await restarted(z.number().transform((cents) => cents * 100)), /cents: the schema changes it each time/);
+  assertBlocks(await restarted(z.number().refine(async (cents) => cents % 2 === 0, "it is odd")), /it is odd/);
+  assert.deepEqual(await restarted(z.number().transform((cents) => Math.min(cents, 2))), [["restart", { cents: 3 }]]);
+});
+
 test("a step's result arrives as it was, or is refused with its path", async () => {
   async function through(value: unknown, result?: z.ZodType): Promise<unknown> {
     let seen: unknown;

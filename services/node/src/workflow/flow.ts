@@ -6,7 +6,7 @@ import { messageOf } from "../errors.js";
 import { checkKeys, milliseconds, wireOptions } from "../options.js";
 import { andThen, type Input, type Output, type Schema } from "../schema.js";
 import { settle } from "../settle.js";
-import { validateAnswer, validateReceived, validateResult } from "../stability.js";
+import { validateAnswer, validateNextInput, validateReceived, validateResult } from "../stability.js";
 import { kindOf } from "../values.js";
 import { type Attempt, Step } from "./attempt.js";
 import type { Execution } from "./execution.js";
@@ -177,11 +177,17 @@ export class Flow<T extends WorkflowTypes = WorkflowTypes> {
 
   /** Begins the run again, with an empty journal and the current version. It never resolves: write `return flow.restart(input)`. */
   restart(input: Passed<T, "input">): Promise<never> {
-    try {
-      this.#execution.end(["restart", encodeOr(input, invalid("input of flow.restart()"))]);
-    } catch (error) {
-      this.#execution.block(error);
-    }
+    const reject = invalid("input of flow.restart()");
+    const schema = this.#types.input;
+    void settle(
+      () => {
+        const command = ["restart", encodeOr(input, reject)];
+        // After the restart, an invalid input would fail the run, whose journal would be gone.
+        return andThen(schema && validateNextInput(schema, input, reject), () => command);
+      },
+      (command) => this.#execution.end(command),
+      (error) => this.#execution.block(error),
+    );
     return endless();
   }
 
