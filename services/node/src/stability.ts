@@ -7,6 +7,7 @@ import { difference, droppedFields, kindOf, mapLeaves, partOf, typeName } from "
 import { isPlain } from "./zod-plain.js";
 
 const NO_TRANSFORM = "remove the transform from the schema, and convert the value in the method";
+const NO_RANDOM_DEFAULT = "make that field required, or compute it in a step";
 const PLAIN_DATA = "store plain data, such as a string, or declare the type in the schema";
 const DISTINCT_VARIANTS = "use z.discriminatedUnion(), or put the variant with more fields first";
 
@@ -30,6 +31,18 @@ function validateIn(layout: Layout, schema: Schema, value: unknown, reject: Reje
 /** Validates what the host has passed to a service: arguments, an item or a state. */
 export function validateReceived(schema: Schema, value: unknown, reject: Reject): unknown {
   return validateWhole(schema, isPlain(schema) ? value : layoutOf(schema).restore(value), reject);
+}
+
+/** Validates a run's input or signal. It calls `refuse` if a replay would see another value. */
+export function validateRecorded(schema: Schema, value: unknown, reject: Reject, refuse: (error: Error) => void): unknown {
+  return andThen(validateReceived(schema, value, reject), (valid) => {
+    if (!difference(value, valid)) return valid;
+    return andThen(validateReceived(schema, value, reject), (again) => {
+      const change = difference(valid, again);
+      if (change) refuse(new TypeError(at(change.path, `an input or a signal gets another value each time it is read: ${NO_RANDOM_DEFAULT}`)));
+      return valid;
+    });
+  });
 }
 
 /** Validates what the host has passed to a client: a result or an item. */

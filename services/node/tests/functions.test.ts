@@ -206,6 +206,13 @@ test("an invalid input fails a new run, and blocks one with a journal", async ()
   assertBlocks(await execute(Short, ignore).start("long", { isLive: false }), /recorded input no longer fits/);
 });
 
+test("an input that differs in each replay blocks the run", async () => {
+  const input = z.object({ id: z.string().default(() => String(Math.random())) });
+  const started = (given: object) => execute(workflow("test.Ticket", { input }), (flow) => flow.sleep("pause", 1)).start(given);
+  assertBlocks(await started({}), /id: an input or a signal gets another value/);
+  assert.deepEqual(await started({ id: "given" }), [["sleep", "pause", 1, false]]);
+});
+
 test("a restart blocks the run if its input is invalid, or would change each time", async () => {
   const restarted = (cents: z.ZodType<number, number>) =>
     execute(workflow("test.Loop", { input: z.object({ cents }) }), (flow, { cents }) => flow.restart({ cents: cents + 1 })).start({ cents: 2 });

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import sys
+import uuid
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -279,6 +280,19 @@ def test_a_long_run_restarts_at_the_same_place_in_a_replay() -> None:
         "done", 0, None, is_live=False, is_long=True
     )
     assert replay.done(1, is_live=False) == ending
+
+
+@dataclass
+class Ticket:
+    id: str = field(default_factory=lambda: uuid.uuid4().hex)
+
+
+def test_an_input_that_differs_in_each_replay_blocks_the_run() -> None:
+    async def function(flow: qmesh.Flow, ticket: Ticket) -> None:
+        await flow.sleep("pause", 1)
+
+    assert "another value each time" in reason(driver(function).start({}))
+    assert driver(function).start({"id": "given"})[0][0] == "sleep"
 
 
 def test_a_restart_with_an_invalid_input_blocks_the_run() -> None:

@@ -6,7 +6,7 @@ import { messageOf } from "../errors.js";
 import { checkKeys, milliseconds, wireOptions } from "../options.js";
 import { andThen, type Input, type Output, type Schema } from "../schema.js";
 import { settle } from "../settle.js";
-import { validateAnswer, validateNextInput, validateReceived, validateResult } from "../stability.js";
+import { validateAnswer, validateNextInput, validateRecorded, validateResult } from "../stability.js";
 import { kindOf } from "../values.js";
 import { type Attempt, Step } from "./attempt.js";
 import type { Execution } from "./execution.js";
@@ -116,7 +116,7 @@ export class Flow<T extends WorkflowTypes = WorkflowTypes> {
       const schema = signalSchema(this.#types, name);
       return {
         command: ["signal", name, typeOf(schema, "input"), milliseconds("within", options.within)],
-        decode: (value) => validateReceived(schema, value, invalid(`signal ${name}`)),
+        decode: (value) => validateRecorded(schema, value, invalid(`signal ${name}`), (error) => this.#execution.block(error)),
         skip: (error) => {
           if (this.#execution.isLive) this.#execution.log("warn", "drops a signal, and waits again", error);
         },

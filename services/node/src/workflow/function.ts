@@ -2,7 +2,7 @@
 
 import { StatusError } from "../errors.js";
 import type { Frame } from "../protocol.js";
-import { validateReceived, validateResult } from "../stability.js";
+import { validateRecorded, validateResult } from "../stability.js";
 import { failCommand, isDeclared } from "./errors.js";
 import type { Execution } from "./execution.js";
 import { Flow, type WorkflowFunction } from "./flow.js";
@@ -22,7 +22,7 @@ export async function runFunction(execution: Execution, types: WorkflowTypes, ru
     : (issues: string) => new TypeError(`the recorded input no longer fits (${issues}): ${KEEP_INPUTS}`);
   try {
     // With AsyncLocalStorage every promise is expensive, so this awaits only what is asynchronous.
-    let input = types.input && validateReceived(types.input, given, badInput);
+    let input = types.input && validateRecorded(types.input, given, badInput, (error) => execution.block(error));
     if (input instanceof Promise) input = await input;
     const returned = await run(new Flow(execution, types, Number(version), patches ?? []), input);
     let output = types.output && validateResult(types.output, returned, badOutput);

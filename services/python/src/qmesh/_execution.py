@@ -190,7 +190,7 @@ class Execution:
 
     async def _call_function(self, input: Raw) -> Command:
         try:
-            value = self.definition.input.codec.decode(input)
+            value = self.definition.input.decode_recorded(input, self.loop.refuse)
         except InvalidValueError as error:
             if self._is_live:
                 return ("fail", shortened(f"the input is invalid: {error}"), None)

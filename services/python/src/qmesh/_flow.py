@@ -141,7 +141,7 @@ class Flow(Policy):
         while True:
             raw = await self._execution.perform(command)
             try:
-                return expected.codec.decode(raw)
+                return expected.decode_recorded(raw, self._execution.loop.refuse)
             except InvalidValueError as error:
                 logger.warning("the run %r has dropped an invalid signal `%s`: %s", self.id, name, error)
 

@@ -2,13 +2,15 @@
 
 import dataclasses
 import functools
-from typing import Any
+from collections.abc import Callable
+from typing import Any, NoReturn
 
 import msgspec
 
 from ._analysis import Analysis
 from ._checked import CheckedCodec, UploadCodec
 from ._codec import Codec
+from ._comparison import are_equal
 from ._errors import InvalidValueError
 from ._shapes import Definitions
 
@@ -21,6 +23,16 @@ class JsonType:
         schema = codec.shape.schema(definitions)
         self.text = msgspec.json.encode({"schema": schema, "definitions": definitions.schemas}).decode()
         self.codec = codec
+
+    def decode_recorded(self, raw: msgspec.Raw, refuse: Callable[[str], NoReturn]) -> Any:
+        """Decodes an input or a signal, unless a replay would see another value."""
+        value, again = self.codec.decode(raw), self.codec.decode(raw)
+        if not are_equal(value, again) and self.codec.write(value) != self.codec.write(again):
+            refuse(
+                "an input or a signal gets another value each time it is read, as from a default like uuid4; "
+                "make that field required, or compute it in a step"
+            )
+        return value
 
 
 @functools.lru_cache(maxsize=1024)
