@@ -7,12 +7,13 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use qmesh::durable::{StoredCall, StoredResponse};
 use qmesh_schema::Format;
-use qmesh_workflows::remote::RemoteCall;
+use qmesh_workflows::remote::{Command, RemoteCall};
 
 use crate::{
     definition::Definition,
     frame::{Answer, Commit, WorkerFrame},
     indexes,
+    pack::Parsed,
     session::split_frame,
     types::Types,
     workflows::commands::Parser,
@@ -51,6 +52,11 @@ pub fn worker_service(bytes: &[u8]) {
 /// # Panics
 /// If there are more commands than bytes.
 pub fn worker_commands(bytes: &[u8]) {
+    indexes::text_of(bytes);
+    assert!(parse_commands(bytes).ok().is_none_or(|commands| commands.len() < bytes.len()));
+}
+
+fn parse_commands(bytes: &[u8]) -> Parsed<Vec<Command>> {
     struct Unsent;
 
     impl RemoteCall for Unsent {
@@ -67,16 +73,21 @@ pub fn worker_commands(bytes: &[u8]) {
         }
     }
 
-    indexes::text_of(bytes);
     let format = Format::MessagePack;
     let offered =
         r#"{"name": "fuzz.Any", "methods": [], "workflow": {"version": 1, "input": {}, "output": {}}}"#;
     let workflow = Definition::parse(offered, format).ok().and_then(|it| it.workflow).expect("it is valid");
     let parser =
         Parser { workflow: &workflow, types: &Types::default(), format, call: &|_| Arc::new(Unsent) };
-    assert!(
-        parser.parse(Bytes::copy_from_slice(bytes)).ok().is_none_or(|commands| commands.len() < bytes.len())
-    );
+    parser.parse(Bytes::copy_from_slice(bytes))
+}
+
+#[test]
+fn the_corpus_of_commands_is_valid() {
+    for (name, count) in [("steps", 4), ("calls", 3), ("waits", 5), ("child", 5), ("restart", 1)] {
+        let path = format!("{}/../../fuzz/corpus/worker_commands/{name}", env!("CARGO_MANIFEST_DIR"));
+        assert_eq!(parse_commands(&std::fs::read(path).unwrap()).unwrap().len(), count, "{name}");
+    }
 }
 
 #[cfg(test)]

@@ -110,7 +110,8 @@ fn the_host_reads_each_vector_of_a_worker() {
     else {
         panic!("not a reply")
     };
-    let Commit { state, reminders, outbox, deletes } = Commit::parse(commit).unwrap();
+    let Commit { state, reminders, outbox, messages, deletes } = Commit::parse(commit).unwrap();
+    assert!(messages.is_empty());
     assert_eq!((state.unwrap(), deletes), (packed(&json!({ "cents": 240 })).into(), false));
     assert_eq!(reminders, [("expire".into(), Some(Number(3_600_000))), ("nudge".into(), None)]);
     assert!(
