@@ -15,8 +15,9 @@ use crate::{pack::Number, types::WorkflowType};
 const OPERATIONS_MAX: usize = 2000;
 /// How many steps of one name run at once on a node by default.
 const STEP_CONCURRENCY: usize = 1024;
-/// The engine's limits, at which it panics.
+/// The engine panics at a shorter retention.
 const RETENTION_MIN: Duration = Duration::from_mins(1);
+/// The engine panics at a longer name.
 const SCHEDULE_NAME_BYTES_MAX: usize = 200;
 
 #[derive(Debug)]
