@@ -100,8 +100,8 @@ impl WorkflowType {
         };
         let json =
             serde_json::from_slice(&encode(Codec::Json, value.clone())?).map_err(|why| why.to_string())?;
-        let (before, after) =
-            (encode(Codec::MessagePack, value)?, encode(Codec::MessagePack, self.read(&json)?)?);
+        // Only this codec distinguishes bytes from an array of numbers.
+        let (before, after) = (encode(Codec::Exact, value)?, encode(Codec::Exact, self.read(&json)?)?);
         first_difference(before, after).map_or(Ok(json), |path| {
             Err(format!(
                 "JSON would change `value{path}`; give bytes and integer keys a type, and pass integers of more than \

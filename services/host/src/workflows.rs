@@ -25,9 +25,6 @@ use crate::{
     types::Types,
 };
 
-/// The limit on the values in a journal, which is also Rust's default.
-const JOURNAL_BYTES_MAX: usize = 16 << 20;
-
 /// What the workflows of a node share.
 pub(crate) struct Workflows {
     node: NodeRef,
@@ -50,7 +47,7 @@ impl Workflows {
         let mut server =
             remote::server(version.definition.contract.name(), Arc::new(function.clone()), clock)
                 .version(workflow.version)
-                .journal_max(workflow.operations_max, JOURNAL_BYTES_MAX);
+                .journal_max(workflow.operations_max, remote::JOURNAL_BYTES_MAX);
         if let Some(retention) = workflow.retention {
             server = server.retention(retention);
         }

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -189,3 +190,25 @@ async def sample(flow: qmesh.Flow, name: str) -> str:
 
 async def test_a_stored_journal_replays(node: TemporaryNode) -> None:
     assert await node.replay_runs(sample, (TESTS / "journal-2.jsonl").read_text()) == 1
+
+
+async def test_bytes_without_a_type_pass_through_a_step_and_are_refused_where_json_stores_them(node: TemporaryNode) -> None:
+    files: dict[str, Any] = {"files": [b"x"]}
+    path = r'`value\["files"\]\[0\]`'
+
+    def read() -> dict[str, Any]:
+        return files
+
+    @qmesh.workflow("test.Untyped")
+    async def untyped(flow: qmesh.Flow, given: dict[str, Any]) -> dict[str, Any]:
+        result = await flow.step("read", read)
+        assert result == files
+        return result
+
+    async with qmesh.serve(untyped):
+        with pytest.raises(qmesh.Failure, match=path):
+            await untyped.start("input", files)
+        run = await untyped.start("output", {})
+        assert re.search(path, await reach(run, "blocked"))
+        with pytest.raises(qmesh.Failure, match=path):
+            await run.signal("more", files)

@@ -11,7 +11,10 @@ use serde_json::Value;
 pub use crate::{
     attempts::Policy,
     clock::TestClock,
+    schedule::SCHEDULE_NAME_BYTES_MAX,
+    server::RETENTION_MIN,
     session::{Command, Ending, Event, Interruption, Position, RemoteCall, RemoteFunction, Session, Work},
+    settings::JOURNAL_BYTES_MAX,
     value::JsonType,
 };
 use crate::{client::Run, driver::Program, ids, server::WorkflowServer, settings::Settings};

@@ -11,7 +11,7 @@ use crate::{contract::Parent, ids, value};
 /// Starts the keys of these entities.
 pub(crate) const KEY_PREFIX: &str = "@schedule/";
 /// Maximum length of a schedule's name, which starts the ids of its runs.
-pub(crate) const SCHEDULE_NAME_BYTES_MAX: usize = 200;
+pub const SCHEDULE_NAME_BYTES_MAX: usize = 200;
 
 /// What a [schedule](crate::WorkflowServer::schedule) does if its previous run has not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

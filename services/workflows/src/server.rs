@@ -32,7 +32,7 @@ use crate::{
 /// A run that waits or has ended leaves memory after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum retention, in which callers can still get a result, and repeat a start.
-const RETENTION_MIN: Duration = Duration::from_mins(1);
+pub const RETENTION_MIN: Duration = Duration::from_mins(1);
 
 /// A workflow's function and settings. [`durable`](Self::durable) turns it into a server.
 #[must_use = "pass it a store with `durable`"]

@@ -16,7 +16,7 @@ const RETENTION: Duration = Duration::from_hours(7 * 24);
 /// The default limit for the operations in a journal.
 const ENTRIES_MAX: usize = 10_000;
 /// The default limit for their names, arguments and results.
-const JOURNAL_BYTES_MAX: usize = 16 << 20;
+pub const JOURNAL_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct Settings {
     pub(crate) version: u32,

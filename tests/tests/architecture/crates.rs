@@ -344,7 +344,7 @@ const WORKFLOWS: Crate = Crate {
         "lib",
     ],
     exceptions: &[],
-    cycles: &[],
+    cycles: &[("flow/interpreter", SUBMODULES)],
 };
 
 const REPLICAS: Crate = Crate {

@@ -104,7 +104,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("qmesh-http", &["qmesh", "qmesh-ingress"]),
     ("qmesh-build", &[]),
     ("qmesh-schema", &["qmesh"]),
-    ("qmesh-host", &["qmesh", "qmesh-ingress", "qmesh-schema", "qmesh-services"]),
+    ("qmesh-host", &["qmesh", "qmesh-ingress", "qmesh-schema", "qmesh-services", "qmesh-workflows"]),
     (
         "qmesh-gateway",
         &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-http", "qmesh-replicas", "qmesh-schema"],
@@ -167,7 +167,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
-    ("qmesh-test-languages", &["qmesh", "qmesh-store"]),
+    ("qmesh-test-languages", &["qmesh", "qmesh-store", "qmesh-workflows"]),
     ("qmesh-features", &[]),
     ("qmesh-node-features", &["qmesh", "qmesh-transport", "qmesh-discovery", "qmesh-features"]),
     ("qmesh-test-support", &[]),

@@ -5,7 +5,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use data_encoding::BASE64;
 use qmesh_schema::Format;
 use qmesh_services::Cron;
-use qmesh_workflows::Overlap;
+use qmesh_workflows::{
+    Overlap,
+    remote::{RETENTION_MIN, SCHEDULE_NAME_BYTES_MAX},
+};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -15,10 +18,6 @@ use crate::{pack::Number, types::WorkflowType};
 const OPERATIONS_MAX: usize = 2000;
 /// How many steps of one name run at once on a node by default.
 const STEP_CONCURRENCY: usize = 1024;
-/// The engine panics at a shorter retention.
-const RETENTION_MIN: Duration = Duration::from_mins(1);
-/// The engine panics at a longer name.
-const SCHEDULE_NAME_BYTES_MAX: usize = 200;
 
 #[derive(Debug)]
 pub(crate) struct Workflow {
