@@ -35,5 +35,8 @@ if (cluster.isPrimary) {
     const { customer, sku } = request.params;
     response.json(await client(Cart, { key: customer }).add({ sku }));
   });
-  app.listen(Number(process.env.PORT ?? 3000), "127.0.0.1");
+  const server = app.listen(Number(process.env.PORT ?? 3000), "127.0.0.1");
+  // When a server closes, Node.js 26 resets the connections whose first request it has not read yet.
+  const closeIdle = server.closeIdleConnections.bind(server);
+  server.closeIdleConnections = () => void setTimeout(closeIdle, 1000).unref();
 }
