@@ -36,7 +36,7 @@ def npm_names(manifest: Path) -> Iterator[str]:
             continue
         module = package["name"] + entry.removeprefix(".")
         # `dist` exists only after a build.
-        source = re.sub(r"^\./dist/(.*)\.d\.ts$", r"src/\1.ts", files["types"])
+        source = re.sub(r"^\./dist/(\w+)\.(d\.ts|js)$", r"src/\1.ts", files.get("types", files["default"]))
         yield from (f"{module}.{name}: npm export" for name in typescript_names(manifest.parent / source))
 
 
