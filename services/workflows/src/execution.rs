@@ -7,7 +7,7 @@ mod releases;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Display,
+    fmt::{Display, Write as _},
     future::pending,
     sync::Arc,
 };
@@ -38,6 +38,8 @@ use crate::{
 
 /// A cancelled run may exceed its limits by this factor, so that its function can register its compensations.
 const CANCELLED_ROOM: usize = 7;
+/// What a run's detail needs for an operation, beside its name.
+const DESCRIPTION_BYTES: usize = 32;
 
 /// Runs a compensation that is not a call.
 pub(crate) type UndoStep = Box<dyn for<'a> FnOnce(&'a Execution) -> BoxFuture<'a, Result<(), Stop>> + Send>;
@@ -394,13 +396,18 @@ impl Inner {
     /// The status of the run, and its detail.
     fn status(&self, is_working: bool) -> (RunStatus, String) {
         let journal = &self.history.journal;
-        let describe = |number: &usize| {
+        // This runs after every poll, so it allocates once.
+        let describe = |mut text: String, number: &usize| {
             let entry = &journal[*number];
             let is_queued =
                 self.queued.contains(number) || entry.tickets.iter().any(|it| it.granted_ms.is_none());
-            if is_queued { format!("a permit for {entry}") } else { entry.to_string() }
+            let separator = if text.is_empty() { "" } else { ", " };
+            let permit = if is_queued { "a permit for " } else { "" };
+            text.reserve(entry.name.len() + DESCRIPTION_BYTES);
+            write!(text, "{separator}{permit}{entry}").expect("a string accepts any text");
+            text
         };
-        let current = || Vec::from_iter(self.open.keys().take(3).map(describe)).join(", ");
+        let current = || self.open.keys().take(3).fold(String::new(), describe);
         match (&self.blocked, self.failing.first().map(|it| &journal[*it])) {
             (Some(why), _) => (RunStatus::Blocked, why.clone()),
             (_, Some(entry @ Entry { failures, error, .. })) => {
