@@ -184,6 +184,23 @@ async fn postgres_answers_completely_after_an_upgrade_a_rollback_and_an_import()
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn postgres_indexes_the_writes_of_a_role_that_does_not_own_the_schema() {
+    let (directory, database) = (tempfile::tempdir().unwrap(), postgres::Server::start());
+    database.sql("CREATE ROLE app LOGIN; CREATE SCHEMA AUTHORIZATION app; CREATE ROLE mail LOGIN");
+    let owner = start(directory.path(), &format!("{} user=app", database.url()), true).await;
+    set_all(&owner, 0..1, 0).await;
+    owner.shutdown().await;
+    database.sql(
+        "ALTER ROLE mail SET search_path = app; GRANT USAGE ON SCHEMA app TO mail;
+        GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA app TO mail",
+    );
+    let writer = start(directory.path(), &format!("{} user=mail", database.url()), true).await;
+    set_all(&writer, 0..8, 0).await;
+    assert_eq!(check(&writer).await, 8);
+}
+
+#[tokio::test]
 async fn the_index_of_a_stored_file_includes_its_journal() {
     let directory = tempfile::tempdir().unwrap();
     let (store, file) = (directory.path().to_str().unwrap(), directory.path().join("state-test.Item.db"));

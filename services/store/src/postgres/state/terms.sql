@@ -11,7 +11,7 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION qmesh_update_terms() RETURNS trigger LANGUAGE plpgsql
-SET enable_seqscan = off SET search_path FROM CURRENT AS $$
+SET enable_seqscan = off AS $$
 DECLARE
     old_terms text[] := string_to_array(qmesh_terms_of(OLD.record), E'\n');
     new_terms text[] := string_to_array(qmesh_terms_of(NEW.record), E'\n');
@@ -25,6 +25,11 @@ BEGIN
     WHERE NEW.key <> '' AND added <> ALL (old_terms) AND EXISTS (SELECT FROM qmesh_terms WHERE store = NEW.store AND term = '~')
     ON CONFLICT DO NOTHING;
     RETURN NULL;
+END $$;
+
+-- By name, since `"$user"` in a search path would stand for the role that writes.
+DO $$ BEGIN
+    EXECUTE format('ALTER FUNCTION qmesh_update_terms() SET search_path = %I', current_schema());
 END $$;
 
 CREATE TRIGGER qmesh_terms_inserted AFTER INSERT ON qmesh_entities FOR EACH ROW
