@@ -24,6 +24,8 @@ use crate::{
 
 /// Metadata that a deferred call leaves free for the entry that is added when it is made.
 const ADDED_METADATA_BYTES: usize = 64;
+/// The timeout of a stored call doubles with each failure, up to this.
+const GROWN_TIMEOUT_MAX: Duration = Duration::from_hours(1);
 
 /// A call as data. This is a stored format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,12 +122,19 @@ impl DeferredCall {
         })
     }
 
-    /// The call's own timeout. It doubles with each failure, up to the default, so that a slow receiver can finish.
+    /// Doubles with each failure, so that a slow receiver can finish. While the service has no instance, it stops at the
+    /// default, since a longer wait would only delay the next report of the failure.
     fn timeout(&self, node: &NodeInner, failures: u32) -> Option<Duration> {
-        let own = Duration::from_millis(self.timeout_ms?);
+        let own = self.timeout_ms.map(Duration::from_millis);
+        if failures == 0 {
+            return own;
+        }
         let by_policy = defaults_of(&node.policy(), &self.service, &self.method).timeout;
         let default = by_policy.map_or_else(|| node.config().call_timeout, |it| it.value);
-        Some(Backoff::new(own, default).without_jitter(failures).max(own))
+        let has_instance = !node.snapshot().endpoints(&self.service).is_empty();
+        let (first, longest) =
+            (own.unwrap_or(default), if has_instance { GROWN_TIMEOUT_MAX } else { default });
+        Some(Backoff::new(first, longest).without_jitter(failures).max(first))
     }
 
     /// The arguments, if JSON can represent them.

@@ -85,7 +85,7 @@ impl Activation {
     }
 
     /// Makes a stored call, with the idempotency key `id` unless it has its own. The key belongs to the entity. The
-    /// call's timeout doubles for each of the earlier `failures`, up to the default.
+    /// call's timeout doubles for each of the earlier `failures`, up to an hour.
     ///
     /// # Errors
     /// The call has failed.

@@ -1,6 +1,12 @@
 //! What a turn stores, and what may leave an entity before that.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use qmesh::{
     Outcome, Reason,
@@ -209,6 +215,53 @@ async fn the_outbox_waits_for_its_receiver() {
     mesh.restart(2).await;
     sleep(60 * SECOND).await;
     assert_eq!(mesh.client::<CounterClient>(2).by_key("outbox").add().await, Ok(2));
+}
+
+#[qmesh::service(name = "test.Mailer")]
+trait Mailer {
+    async fn send(&self);
+}
+
+/// Counts the mails that it begins to send. Each takes longer than the default timeout.
+struct SlowMailer(Arc<AtomicU32>);
+
+impl Mailer for SlowMailer {
+    async fn send(&self) {
+        self.0.fetch_add(1, Relaxed);
+        sleep(35 * SECOND).await;
+    }
+}
+
+#[qmesh::service(name = "test.Signup")]
+trait Signup {
+    async fn sign_up(&mut self, cx: &Context, timeout_seconds: Option<u32>);
+}
+
+impl Signup for () {
+    async fn sign_up(&mut self, cx: &Context, timeout_seconds: Option<u32>) {
+        let mail = cx.client::<MailerClient>().send();
+        match timeout_seconds {
+            Some(seconds) => mail.timeout(seconds * SECOND).after_commit(cx),
+            None => mail.after_commit(cx),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_timeout_of_a_delivery_grows_until_a_slow_receiver_finishes() {
+    for (timeout_seconds, attempts) in [(None, 3), (Some(5), 4), (Some(20), 2), (Some(60), 1)] {
+        let mails = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&mails);
+        let mesh = Mesh::builder().nodes(1).furnish(move |_, node| {
+            let counted = Arc::clone(&counted);
+            node.serve(MailerServer::new(move || SlowMailer(Arc::clone(&counted))))
+                .serve(SignupServer::per_key(|_| ()).durable(MemoryStore::new()))
+        });
+        let mesh = mesh.build().await;
+        mesh.client::<SignupClient>(0).by_key("ada").sign_up(timeout_seconds).await.unwrap();
+        sleep(300 * SECOND).await;
+        assert_eq!(mails.load(Relaxed), attempts, "with the timeout {timeout_seconds:?}");
+    }
 }
 
 #[qmesh::service(name = "test.Announcer")]
