@@ -67,7 +67,8 @@ pub(crate) struct Plan {
     pub(crate) is_in_file: bool,
     /// The other versions that ran at the start. A promotion puts them on standby.
     pub(crate) replaces: BTreeSet<String>,
-    /// Whether there was a stable version to protect. If not, the canary takes all calls while it is alone.
+    /// Whether there was a stable version to protect. If not, the canary takes all calls while it is alone, even
+    /// if it forbids a fallback.
     pub(crate) is_capped: bool,
     pub(crate) control: Control,
 }

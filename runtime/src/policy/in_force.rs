@@ -189,7 +189,7 @@ impl InForce {
         self.versions
             .get(service)
             .and_then(Versions::running)
-            .is_some_and(|it| it.version() == version && it.plan.is_capped)
+            .is_some_and(|it| it.version() == version && it.plan.is_capped && it.plan.canary.forbids_fallback)
     }
 
     /// Whether the policy has to be derived again, because of the time.

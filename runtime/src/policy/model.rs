@@ -22,9 +22,6 @@ const PROBE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// The default maximum backoff between probes of an ejected instance.
 const PROBE_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
-/// By default, a canary needs 50 % of the instances that the stable version has for the same share of the calls.
-const CAPACITY: Share = Share(500_000);
-
 /// A traffic policy. The default is empty, and changes nothing. With the feature `run`, `Policy::parse` reads
 /// one from TOML.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -131,9 +128,12 @@ pub(crate) struct Canary {
     /// The canary is aborted unless it is promoted within this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) deadline: Option<Duration>,
-    /// Replaces [`CAPACITY`].
+    /// The share of the stable version's instances that the canary needs for all calls.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) capacity: Option<Share>,
+    /// Whether the canary gets no calls while the stable version has no instance.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) forbids_fallback: bool,
     /// Identifies the rollout: the number of the change that started it.
     pub(crate) rollout: u64,
 }
@@ -216,7 +216,7 @@ impl Policy {
 impl Canary {
     /// Says why the canary's `instances` are too few for this share of the calls, if they are.
     pub(crate) fn shortage(&self, share: Share, instances: usize, stable: usize) -> Option<String> {
-        let part = u128::from(share.0) * u128::from(self.capacity.unwrap_or(CAPACITY).0);
+        let part = u128::from(share.0) * u128::from(self.capacity.map_or(0, |it| it.0));
         let needed = (stable as u128 * part).div_ceil(u128::from(Share::ALL.0).pow(2)).max(1);
         (needed > instances as u128).then(|| {
             format!(

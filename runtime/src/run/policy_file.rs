@@ -183,7 +183,8 @@ fn split(field: Field<'_>) -> Result<BTreeMap<String, u32>> {
 }
 
 fn canary(field: Field<'_>) -> Result<Canary> {
-    let table = field.table(&["version", "steps", "hold", "tolerance", "deadline", "capacity"])?;
+    let table =
+        field.table(&["version", "steps", "hold", "tolerance", "deadline", "capacity", "fallback"])?;
     let steps = |field: Field<'_>| {
         let steps = field.list(share)?;
         let is_rising = steps.iter().chain([&Share::ALL]).is_sorted_by(|one, next| one < next);
@@ -203,6 +204,7 @@ fn canary(field: Field<'_>) -> Result<Canary> {
         tolerance: table.optional("tolerance", share)?.unwrap_or(TOLERANCE),
         deadline: table.optional("deadline", time)?,
         capacity: table.optional("capacity", capacity)?,
+        forbids_fallback: table.optional("fallback", Field::flag)? == Some(false),
         rollout: 0,
     })
 }

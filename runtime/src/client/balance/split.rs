@@ -1,7 +1,7 @@
 //! Divides a service's calls between its versions, as the policy says. This comes before all other steps of
 //! load balancing, so that neither locality nor load changes a version's share.
 
-use std::sync::Arc;
+use std::{ops::RangeInclusive, sync::Arc};
 
 use qmesh_discovery::NodeRecord;
 
@@ -14,6 +14,7 @@ use crate::{
         },
         in_force::InForce,
         model::Share,
+        versions::Versions,
     },
     random::Random,
 };
@@ -22,8 +23,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Split {
     canary: Option<(Arc<Rollout>, Progress)>,
-    /// Whether the canary may not stand in for a stable version that is missing.
-    is_capped: bool,
+    /// The tiers of the stable version in which it keeps its calls, although it cannot take them now.
+    waits_in: Option<RangeInclusive<Tier>>,
     /// The relative share of each stable group. The first group has the versions that `split` does not list.
     shares: Vec<u32>,
 }
@@ -115,13 +116,15 @@ impl Split {
     pub(crate) fn of(in_force: &InForce, service: &str) -> Option<Self> {
         let split = in_force.policy.split(service);
         let canary = in_force.routed_canary(service).map(|rollout| (Arc::clone(rollout), rollout.progress()));
-        let is_capped =
-            canary.as_ref().is_some_and(|(it, _)| in_force.is_capped(service, &it.canary.version));
+        let running = in_force.versions.get(service).and_then(Versions::running);
+        let waits_in = running.filter(|it| it.plan.is_capped).map(|it| {
+            Tier::NoSession..=if it.plan.canary.forbids_fallback { Tier::Lost } else { Tier::Tried }
+        });
         let shares =
             split.map_or_else(|| vec![1], |split| [0].iter().chain(split.values()).copied().collect());
         (split.is_some() || in_force.versions.contains_key(service)).then_some(Self {
             canary,
-            is_capped,
+            waits_in,
             shares,
         })
     }
@@ -143,7 +146,7 @@ impl Split {
         let is_drawn = share == Share::ALL || (is_judged && share.draw(random));
         let (canary_tier, stable_tier) = (tier(Group::Canary), tier(stable));
         // A call that waits for a stable instance draws again and again, and would end up at the canary.
-        if self.is_capped && stable_tier >= Tier::NoSession {
+        if self.waits_in.as_ref().is_some_and(|tiers| tiers.contains(&stable_tier)) {
             return stable;
         }
         // Avoiding a mere suspect would keep from the judge the calls that it needs for an abort.

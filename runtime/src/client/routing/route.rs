@@ -316,7 +316,7 @@ impl Route {
             // If the key has no owner, still call the referenced node, so that it reports why the call fails.
             (Some(owner), Some(target)) => target.callback.is_none() && owner.is_none_or(|owner| owner == id),
         };
-        // A canary does not stand in for the stable version.
+        // A canary may be forbidden to replace the stable version.
         let is_out = in_force.versions.get(&**service).is_some_and(|it| it.running().is_some())
             && !selection.is_explicit()
             && !snapshot

@@ -32,8 +32,10 @@ impl Edit<'_> {
                     .and_then(|it| it.get(version))
                     .is_some_and(|share| *share > 0),
             };
+            let repeated = rules.canary.as_ref().map(|it| it.value.version.clone());
+            let repeated = repeated.filter(|it| !was_named(it) && self.may_repeat(service, it));
             named
-                .filter(|it| !was_named(it))
+                .filter(|it| !was_named(it) && repeated.as_ref() != Some(*it))
                 .try_for_each(|version| self.check_not_aborted(service, version))?;
             let Some(canary) = rules.canary.as_mut().map(|it| &mut it.value) else { continue };
             // A line may also take over the rollout that a command has started.
@@ -50,6 +52,9 @@ impl Edit<'_> {
             } else {
                 canary.rollout = self.number;
                 self.add_rollout(service, canary, true);
+                if let Some(version) = repeated {
+                    self.add_readmission(service, &version);
+                }
             }
         }
         file.push(policy, self.now_ms)?;

@@ -209,16 +209,43 @@ impl<'a> Edit<'a> {
         for service in after.versions.keys() {
             let in_use: BTreeSet<_> = self.usable(&self.before, service).collect_by_insert();
             let is_out = |it: &str| after.exclusion(service, it).is_some() || after.is_capped(service, it);
-            if !in_use.is_empty()
-                && in_use.into_iter().all(is_out)
-                && self.usable(&after, service).next().is_none()
-            {
+            let is_withdrawn = |it: &str| after.exclusion(service, it) == Some(&Exclusion::Withdrawn);
+            let loses_all = if in_use.is_empty() {
+                self.fallback_canary(service).is_some_and(is_withdrawn)
+            } else {
+                in_use.into_iter().all(is_out)
+            };
+            if loses_all && self.usable(&after, service).next().is_none() {
                 self.refuse_unless_forced(format!(
                     "{service} has no other version in use, so all its calls would fail"
                 ))?;
             }
         }
         Ok(())
+    }
+
+    /// The version of the canary, if it runs and takes the calls of a stable version that has no instance.
+    fn fallback_canary(&self, service: &str) -> Option<&str> {
+        let version = self.before.versions.get(service)?.running()?.version();
+        (!self.before.is_capped(service, version) && self.has_undrained_instance(service, version))
+            .then_some(version)
+    }
+
+    /// Whether a line for this version deliberately repeats its rollout. That is so if no command has aborted the
+    /// version, the service has a drain, and all instances of the version are drained or stopped.
+    pub(super) fn may_repeat(&self, service: &str, version: &str) -> bool {
+        let Some(versions) = self.before.versions.get(service) else { return false };
+        versions.latest_of(version).is_some_and(|it| !it.is_current && it.progress() == Progress::Aborted)
+            && !versions.recorded_aborts.contains(version)
+            && self.before.drained.iter().any(|it| it.covers(&it.node, service))
+            && self.mesh.missing.as_ref().is_some_and(|it| !it.contains(service))
+            && !self.has_undrained_instance(service, version)
+    }
+
+    fn has_undrained_instance(&self, service: &str, version: &str) -> bool {
+        let mut instances =
+            self.mesh.instances.iter().filter(|it| it.service == service && it.version == version);
+        instances.any(|it| !self.before.is_drained(&it.node, service))
     }
 
     pub(super) fn check_not_aborted(&self, service: &str, version: &str) -> Result<(), ChangeError> {

@@ -60,7 +60,8 @@ pub(crate) struct Instances {
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut drained = args.instances.selected(output);
     let mut editor = Editor::connect(&args.instances.mesh).await?;
-    let services = if args.force { Vec::new() } else { check(&mut editor.node, &mut drained).await? };
+    let services =
+        if args.force { Vec::new() } else { check(&mut editor.node, &mut drained, output).await? };
     // The node may fail before its first report, so assume that its mailboxes have to move.
     let mut handing_over = served(&mut editor.node, &drained).await?;
     handing_over.retain(|service| service == mailbox::SERVICE);
@@ -124,7 +125,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         };
         output::line(format!("{drained} is drained and {state}; to put it back: {undrain}"))?;
     }
-    Ok(exit_code(!status.is_minority()))
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Updates `status` until the instances are idle. Returns false after `timeout`.
@@ -193,7 +194,11 @@ pub(crate) async fn undo(instances: Instances, output: OutputFormat) -> anyhow::
 }
 
 /// Checks that the instances exist, and that each of their services keeps another one. Returns the services.
-async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Result<Vec<String>> {
+async fn check(
+    node: &mut ControlClient,
+    drained: &mut Drained,
+    output: OutputFormat,
+) -> anyhow::Result<Vec<String>> {
     let nodes: BTreeSet<_> = node.nodes().await?.into_iter().map(|node| node.name).collect();
     drained.node = names::resolve("node", &drained.node, &nodes)?;
     let (mut services, in_use) = (node.services().await?, node.policy_status().await?.in_use);
@@ -203,7 +208,7 @@ async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Resul
         drained.service = Some(names::resolve("service", typed, &served)?);
     }
     if services.iter().any(|it| it.name == mailbox::SERVICE && drained.covers(&drained.node, &it.name)) {
-        mailboxes::check(node, &drained.node).await?;
+        mailboxes::check(node, &drained.node, output).await?;
     }
     let mut affected = Vec::new();
     for (service, nodes) in in_use {

@@ -74,6 +74,19 @@ async fn a_drain_is_refused_if_the_policy_would_block_the_handover() {
 }
 
 #[tokio::test]
+async fn a_drain_needs_no_rule_for_its_client() {
+    let host = Host::new();
+    let serve = async |name| host.start(&["mailbox", "serve", "--name", name]).await;
+    let _nodes = (serve("north").await, serve("south").await);
+    host.eventually(&["mailbox", "list", "--node", "north"], |reports| reports[1].is_object()).await;
+    std::fs::write(host.path().join("policy.toml"), "[[allow]]\ncallers = \"node/*\"\ncalls = \"*\"")
+        .unwrap();
+    host.json(&["policy", "apply", "policy.toml", "--node", "north"]).await;
+    let run = host.run(&["drain", "north", "--node", "north"]).await;
+    assert!(run.code == 0 && run.stdout.contains("idle"), "{run:?}");
+}
+
+#[tokio::test]
 async fn a_node_is_not_called_idle_if_the_mailbox_instances_cannot_be_asked() {
     let host = Host::new();
     let _north = host.start(&["mailbox", "serve", "--name", "north"]).await;

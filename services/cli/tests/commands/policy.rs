@@ -138,6 +138,19 @@ async fn a_drain_spares_the_last_instance_and_doctor_reports_a_node_without_the_
 }
 
 #[tokio::test]
+#[ignore = "slow"]
+async fn slow_a_change_succeeds_with_a_warning_after_most_nodes_have_died() {
+    let host = Host::new();
+    let serve = async |name| host.start(&["serve", "echo.Echo", "--name", name]).await;
+    let nodes = [serve("a").await, serve("b").await, serve("c").await];
+    host.eventually(&["policy", "status", "--node", "a"], |it| it["in_force"][2].is_string()).await;
+    nodes[1..].iter().for_each(|node| node.signal("KILL"));
+    host.eventually_with_code(&["policy", "status", "--node", "a"], |it| it["absent"][1].is_string()).await;
+    expect(&with_file(&host, "apply", "# No rules.").await, 0, &["only a minority of the 3 known nodes"]);
+    expect(&host.run(&["drain", "a", "--force"]).await, 0, &["only a minority"]);
+}
+
+#[tokio::test]
 async fn waiting_for_a_canary_ends_with_an_exit_code() {
     let host = Host::new();
     let [_old, new] = two_versions(&host).await;

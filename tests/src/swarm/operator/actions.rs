@@ -95,20 +95,27 @@ impl World {
 
     pub(super) fn canary_line(version: usize) -> String {
         format!(
-            "service.\"{SERVICE}\".canary = {{ version = \"{version}\", steps = {STEPS:?}, hold = \"3s\", tolerance = 50 }}\n"
+            "service.\"{SERVICE}\".canary = {{ version = \"{version}\", steps = {STEPS:?}, hold = \"3s\", tolerance = 50, fallback = false }}\n"
         )
     }
 
     async fn change_file(&mut self, node: usize, change: Change) {
         // Undoing the first file would lock the nodes out, and leave nothing to check.
-        let is_first = self.mesh.node(node).policy_status().await.undo_steps == 1;
-        if (is_first && matches!(change, Change::Undo)) || !self.submit(node, &change).await {
+        let before = self.mesh.node(node).policy_status().await;
+        if (before.undo_steps == 1 && matches!(change, Change::Undo)) || !self.submit(node, &change).await {
             return;
         }
         let source = self.mesh.node(node).policy_status().await.source;
         self.knowledge.record(node, Fact::File { denies: source.contains("[[deny]]") });
         for version in CANARIES.into_iter().filter(|version| source.contains(&Self::canary_line(*version))) {
             self.knowledge.record(node, Fact::Earned(version, STEPS[0]));
+            // A new line for a drained version repeats its rollout.
+            if matches!(change, Change::Apply(_))
+                && !before.source.contains(&Self::canary_line(version))
+                && before.drained.contains(&Drained::node(self.mesh.site(version).name()))
+            {
+                self.knowledge.record(node, Fact::Readmitted(version));
+            }
         }
     }
 }

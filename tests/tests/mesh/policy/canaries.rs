@@ -8,7 +8,7 @@ use qmesh_test_support::size;
 use qmesh_tests::{millis, secs};
 use tokio::time::sleep;
 
-use super::fleet::{Behavior, CALLER, Fleet, HEALTHY, NEW, SERVICE, events};
+use super::fleet::{Behavior, CALLER, Fleet, HEALTHY, NEW, SERVICE, apply, events};
 
 const FLAKY: Behavior = Behavior { failures: 0.02, ..HEALTHY };
 const BAD: Behavior = Behavior { failures: 0.1, ..HEALTHY };
@@ -120,6 +120,25 @@ async fn a_drain_keeps_the_evidence_and_no_change_releases_an_aborted_canary() {
     fleet.change(Change::Undrain(Drained::node("node-2"))).await;
     let tally = fleet.load(CALLER, 8, 200).await;
     assert_eq!((tally.answers[NEW], tally.failed, node.policy_status().await.canaries), (0, 0, vec![]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_aborted_rollout_is_repeated_by_its_line_once_its_instances_are_drained() {
+    let fleet = start_rollout(HEALTHY, BAD).await;
+    assert_eq!(finish(&fleet, CALLER).await.state, CanaryState::Aborted);
+    let file = fleet.mesh.node(CALLER).policy_status().await.source;
+    fleet.apply("# Without the line.").await;
+    let refusal = fleet.submit(CALLER, fleet.mesh.authority(), apply(&file)).await.unwrap_err();
+    assert!(refusal.to_string().contains("was aborted"), "{refusal}");
+
+    fleet.change(Change::Drain(Drained::node("node-2"))).await;
+    fleet.apply(&file).await;
+    fleet.set([NEW], HEALTHY);
+    fleet.mesh.restart(NEW).await;
+    fleet.change(Change::Undrain(Drained::node("node-2"))).await;
+    assert!(matches!(fleet.calls_of_new().await, [1..30, 0]));
+    let end = finish(&fleet, CALLER).await;
+    assert_eq!(end.state, CanaryState::Promoted, "{end:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,8 +95,20 @@ async fn a_promotion_outlasts_its_line_and_is_rolled_back_by_undo_or_abort() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_canary_does_not_stand_in_for_the_stable_version_unless_there_was_none() {
+async fn a_canary_serves_while_no_stable_instance_is_left() {
     let fleet = start(SLOW).await;
+    (0..2).for_each(|stable| fleet.mesh.crash(stable));
+    sleep(secs(20)).await;
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
+    assert!(status(&fleet).await.percent > 99.0 && !has_finding(&fleet, "no_instance_in_use").await);
+    assert!(matches!(refusal(&fleet, apply("# Without the line.")).await, ChangeError::Unsafe(_)));
+    fleet.mesh.mend().await;
+    assert!(matches!(fleet.calls_of_new().await, [1..25, 0]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_fallback_a_canary_does_not_replace_the_stable_version_unless_there_was_none() {
+    let fleet = start(&format!("{SLOW}, fallback = false")).await;
     fleet.change(Change::Drain(Drained::node("node-0"))).await;
     fleet.mesh.crash(1);
     assert!(fleet.load(CALLER, 100, 100).await.answers[NEW] < 25);
@@ -114,6 +126,20 @@ async fn a_canary_does_not_stand_in_for_the_stable_version_unless_there_was_none
         fleet.apply(file).await;
         assert_eq!(fleet.calls_of_new().await, [100, 20], "{file}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn by_default_one_instance_is_promoted_beside_three() {
+    let mesh = Mesh::builder().nodes(4).furnish(|site, node| {
+        node.serve(qmesh_services::echo::server().version(if site.number() == 0 { "2" } else { "1" }))
+    });
+    let mesh = mesh.build().await;
+    let start = Change::Start(Policy::parse("service.'echo.Echo'.canary = { version = '2' }").unwrap());
+    let promote = Change::Rollout { service: "echo.Echo".to_owned(), version: None, action: Promote };
+    for change in [start, promote] {
+        mesh.node(1).submit_change(ChangeRequest::new(mesh.authority(), &change)).await.unwrap();
+    }
+    assert_eq!(mesh.node(1).policy_status().await.canaries[0].state, CanaryState::Promoted);
 }
 
 #[tokio::test(start_paused = true)]

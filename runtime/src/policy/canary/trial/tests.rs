@@ -73,6 +73,7 @@ fn canary() -> Canary {
         tolerance: Share(20_000),
         deadline: None,
         capacity: None,
+        forbids_fallback: false,
         rollout: 1,
     }
 }

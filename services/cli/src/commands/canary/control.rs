@@ -37,9 +37,12 @@ pub(super) struct StartArgs {
     /// Abort the canary unless it is promoted within this time (default: no limit).
     #[arg(long, value_name = "DURATION")]
     deadline: Option<String>,
-    /// The percentage of the stable version's instances that the canary needs for all calls (default: 50).
+    /// The percentage of the stable version's instances that the canary needs for all calls (default: 0).
     #[arg(long, value_name = "PERCENT")]
     capacity: Option<f64>,
+    /// Let calls fail while no stable instance is left, instead of sending them to the canary.
+    #[arg(long)]
+    no_fallback: bool,
     /// Go on although the service has no other version in use.
     #[arg(long)]
     force: bool,
@@ -75,6 +78,7 @@ pub(super) async fn start(args: &StartArgs, output: OutputFormat) -> anyhow::Res
         ("tolerance", json!(args.tolerance)),
         ("deadline", json!(args.deadline)),
         ("capacity", json!(args.capacity)),
+        ("fallback", json!(!args.no_fallback)),
     ];
     // These JSON values are also TOML, so the file's parser checks them.
     let keys: Vec<_> = keys

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use qmesh::ControlClient;
+use qmesh::{CallError, ControlClient, DynamicError, Reason};
 use qmesh_services::mailbox;
-use qmesh_terminal::exit::{Exit, Problem};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+};
 
 /// Timeout for the reports of the mailbox instances.
 const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,7 +31,7 @@ pub(super) async fn locate(node: &mut ControlClient, drained: &str) -> anyhow::R
     }
     let reports = match overview(node).await? {
         Ok(reports) => reports,
-        Err(why) => return Ok(Location::Unknown(why)),
+        Err(why) => return Ok(Location::Unknown(why.to_string())),
     };
     let newest = reports.iter().filter_map(|it| it.members.get(drained)).max();
     Ok(match newest.map(|member| member.standing) {
@@ -41,13 +44,28 @@ pub(super) async fn locate(node: &mut ControlClient, drained: &str) -> anyhow::R
 }
 
 /// Checks that the instances whose cooperation a handover needs respond, and are new enough.
-pub(super) async fn check(node: &mut ControlClient, drained: &str) -> anyhow::Result<()> {
+pub(super) async fn check(
+    node: &mut ControlClient,
+    drained: &str,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
     let unchecked = |why: &str| {
         Problem::new(Exit::Failed, format!("cannot check that the mailboxes of {drained} can move: {why}"))
-            .hint("the rules must let this client call mailbox.Mailbox/overview, and those nodes call mailbox.Mailbox/*")
+            .hint("the rules must let those nodes call mailbox.Mailbox/*")
             .add_hint("--force skips all checks")
     };
-    let reports = overview(node).await?.map_err(|why| unchecked(&why))?;
+    let reports = match overview(node).await? {
+        Ok(reports) => reports,
+        // Access rules do not restrict a drain, and its wait reveals a handover that fails.
+        Err(CallError::Failed(failure)) if failure.reason() == Reason::Refused => {
+            output::notice(
+                &format!("it is not checked that the mailboxes of {drained} can move: {failure}"),
+                output,
+            );
+            return Ok(());
+        }
+        Err(why) => return Err(unchecked(&why.to_string()).into()),
+    };
     let has_successor = reports.iter().any(|it| it.node != drained && it.silent.is_none());
     if let Some(why) =
         reports.iter().filter(|it| it.node == drained || !has_successor).find_map(|it| it.silent.as_ref())
@@ -62,9 +80,11 @@ pub(super) async fn check(node: &mut ControlClient, drained: &str) -> anyhow::Re
 }
 
 /// The reports of all mailbox instances, or why the call has failed.
-async fn overview(node: &mut ControlClient) -> anyhow::Result<Result<Vec<mailbox::NodeReport>, String>> {
+async fn overview(
+    node: &mut ControlClient,
+) -> anyhow::Result<Result<Vec<mailbox::NodeReport>, DynamicError>> {
     Ok(match node.call(mailbox::SERVICE, "overview", serde_json::json!({}), OVERVIEW_TIMEOUT).await? {
         Ok(overview) => Ok(serde_json::from_value(overview)?),
-        Err(why) => Err(why.to_string()),
+        Err(why) => Err(why),
     })
 }

@@ -90,7 +90,7 @@ impl Editor {
 }
 
 pub(crate) fn is_everywhere(status: &PolicyStatus) -> bool {
-    status.lagging.is_empty() && status.too_old.is_empty() && !status.is_minority()
+    status.lagging.is_empty() && status.too_old.is_empty()
 }
 
 pub(crate) fn exit_code(is_success: bool) -> ExitCode {
