@@ -188,6 +188,7 @@ impl NodeBuilder {
     /// Sets the node's identity, including the certificate authorities that it trusts. Required.
     pub fn identity(mut self, identity: Identity) -> Self {
         self.state_store.has_ephemeral_mesh = identity.is_ephemeral();
+        self.state_store.has_automatic_mesh = identity.is_automatic();
         self.identity = Some(identity);
         self
     }

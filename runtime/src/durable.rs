@@ -72,6 +72,7 @@ mod scrub;
 mod server;
 mod service;
 mod store;
+mod store_change;
 mod stored_reply;
 mod stuck;
 mod terms;

@@ -105,6 +105,7 @@ impl NodeInner {
             is_budget_exhausted: self.diagnostics().budget_alarm.is_raised(),
             stores: self.stores(),
             unusable_stores: self.unusable_stores(),
+            rolled_back_stores: self.rolled_back_stores(),
             policy: Some(policy::of_node(self)),
             lockout: self.lockout_warning(),
             dropped_packets: self.dropped_packets_warning(),

@@ -10,13 +10,16 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use self::streams::BUFFERED_ROWS;
 use super::{
     backup::Line,
-    deletion, index,
+    deletion,
+    guard::StoreId,
+    index,
     pause::{self, MARKER_KEY},
     record::Record,
     rows,
@@ -143,7 +146,7 @@ pub(super) fn name(main: &str) -> String {
 pub(super) fn server(
     main: &str,
     service: Arc<OnceLock<Arc<Service>>>,
-    store_id: Arc<OnceLock<String>>,
+    store_id: Arc<Mutex<Option<String>>>,
 ) -> Box<dyn AnyServer> {
     let server = StateAdminServer::new(move || Admin(Arc::clone(&service)));
     Box::new(
@@ -261,6 +264,10 @@ impl StateAdmin for Admin {
         service.active.stop_all(&Failure::unknown(Reason::Unavailable, "an operator has imported a backup"));
         service.written.add_all();
         service.status.update(|report| report.unreadable.clear());
+        service.guard.advance_after_import(StoreId(table.id()), &table).await;
+        if let Err(why) = service.follow_pause(&*table).await {
+            service.status.fail(&why);
+        }
         let (service, caller) = (&*service.name, cx.caller().name());
         tracing::info!(target: "qmesh::durable", service, entities, caller, "a backup was imported");
         Ok(entities)

@@ -1,9 +1,11 @@
 //! Checks that a store is the right one, for any service that has one.
 //!
 //! The node records the id of its store, which reveals a lost or replaced store. The store records its owner,
-//! which reveals another mesh. A registry may record the store of each service, which reveals one on another node.
+//! which reveals another mesh. Both record a generation, which reveals an older copy. A registry may record the store
+//! of each service, which reveals one on another node.
 
 mod owner;
+mod ownership;
 mod record;
 mod registry;
 
@@ -24,7 +26,7 @@ use qmesh_transport::Backoff;
 use tokio::time::sleep;
 
 pub use self::record::{StoreId, StoreRecord};
-use self::{owner::Owner, registry::Registered};
+use self::registry::Registered;
 use super::store::{StoreError, Table};
 use crate::{
     client::node_of,
@@ -33,12 +35,8 @@ use crate::{
     task::offload,
 };
 
-/// How often a node checks that an open store still answers, and still belongs to its mesh.
-const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay between attempts to register an accepted store.
 const REGISTRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(10));
-/// Maximum attempts to record a store's owner while other nodes change it.
-const OWNER_SWAPS_MAX: usize = 8;
 /// What to do about a store while the service has another one.
 const OTHER_STORE_ADVICE: &str = "run the service only where its store is, give all nodes the same \
                                   --state-store, or give up the other store's state";
@@ -56,6 +54,8 @@ pub struct StoreGuard {
     file: String,
     /// The latest record, also for a node without a folder.
     record: Mutex<Option<StoreRecord>>,
+    /// Held while the record changes.
+    recording: tokio::sync::Mutex<()>,
     /// Whether the store has been this mesh's. A running node does not take it back from another mesh.
     was_owned: AtomicBool,
     /// Whether the registry has yet to learn of an accepted store.
@@ -95,6 +95,7 @@ impl StoreGuard {
             health,
             file,
             record: Mutex::default(),
+            recording: tokio::sync::Mutex::default(),
             was_owned: AtomicBool::new(false),
             owes_replacement: AtomicBool::new(false),
             refusal: OnceLock::new(),
@@ -107,47 +108,24 @@ impl StoreGuard {
         self.refusal.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// Refuses the store of another mesh, and records this mesh in any other. Returns whether the store records
-    /// owners.
-    pub async fn check_owner(&self, id: StoreId, store: &dyn Owned) -> Result<bool, StoreError> {
-        self.health.begin_check();
-        let result = self.record_owner(id, store).await;
-        self.health.end_check(result.as_ref().err());
-        result
-    }
-
-    /// Repeats that check, which also follows a replacement of the root CA, and returns the first refusal.
-    pub async fn watch_owner(&self, id: StoreId, store: &dyn Owned) -> StoreError {
-        let mut has_failed = false;
-        while self.was_owned.load(Relaxed) {
-            sleep(OWNER_CHECK_INTERVAL).await;
-            let error = self.check_owner(id, store).await.err();
-            if let Some(refusal) = self.refusal.get() {
-                return refusal.clone();
-            }
-            if let Some(why) = error.as_ref().filter(|_| !has_failed) {
-                let service = &*self.service;
-                tracing::warn!(target: "qmesh::store", service, %why, "the node is not ready, as a store fails");
-            }
-            has_failed = error.is_some();
-        }
-        pending().await
-    }
-
     /// Returns the record of the store that the service had last. Warns if that was in another location.
     pub async fn earlier(&self, current: &StoreRecord) -> Result<Option<StoreRecord>, StoreError> {
-        let mut earlier = self.record.lock().clone();
-        if let Some(folder) = self.node.folder().filter(|_| earlier.is_none()) {
-            let path = folder.join(&self.file);
-            earlier = blocking(move || StoreRecord::read(&path)).await?;
-            self.record.lock().clone_from(&earlier);
-        }
+        let earlier = self.load_record().await?;
         if let Some(other) =
             earlier.as_ref().filter(|it| it.location != current.location && it.id != current.id)
         {
             self.warn_of_move(&other.location);
         }
         Ok(earlier)
+    }
+
+    /// Returns the [earlier](Self::earlier) store if it may have data in another location, and the operator has not
+    /// said that the change is deliberate.
+    #[must_use]
+    pub fn left_behind(&self, current: &StoreRecord) -> Option<StoreRecord> {
+        let is_deliberate = self.is_accepted(current.id) || self.node.state_store().awaits_restore;
+        let earlier = self.record.lock().clone().filter(|it| !it.is_empty && !is_deliberate);
+        earlier.filter(|it| it.location != current.location && it.id != current.id)
     }
 
     /// Warns that the service's store was `before`, or in the data directory if that is empty.
@@ -162,13 +140,7 @@ impl StoreGuard {
 
     /// Records the store for the next start.
     pub async fn remember(&self, record: StoreRecord) -> Result<(), StoreError> {
-        if self.node.folder().is_some() && self.record.lock().as_ref() != Some(&record) {
-            let (node, file) = (Arc::clone(&self.node), self.file.clone());
-            let text = serde_json::to_string(&record).map_err(StoreError::new)?;
-            blocking(move || node.write_durably(&file, &text).map_err(StoreError::new)).await?;
-        }
-        *self.record.lock() = Some(record);
-        Ok(())
+        self.change_record(|| Some(StoreRecord { generation: self.generation_of(record.id), ..record })).await
     }
 
     /// Keeps the node from being ready while there is a problem.
@@ -185,10 +157,10 @@ impl StoreGuard {
     /// [remember](Self::remember) once the service uses the table.
     pub(super) async fn admit(&self, table: &Arc<dyn Table>) -> Result<Option<StoreRecord>, StoreError> {
         let (id, location) = (StoreId(table.id()), table.location());
-        if !self.check_owner(id, table).await? {
+        let current = StoreRecord::in_folder(id, &location, self.node.folder());
+        if !self.check_owner(&current, table).await? {
             return Ok(None);
         }
-        let current = StoreRecord::in_folder(id, &location, self.node.folder());
         if self.earlier(&current).await?.is_some_and(|it| it.location == current.location && it.id != id) {
             let mut why = format!("the store that this node had is missing or was replaced ({location})");
             let mut advice = "stop the node and put that store back, or accept the loss and import a backup";
@@ -196,7 +168,10 @@ impl StoreGuard {
                 why.push_str(", or another node has the service's store");
                 advice = OTHER_STORE_ADVICE;
             }
-            self.refuse_unless(self.is_accepted(id), id, &why, advice)?;
+            if !self.is_accepted(id) {
+                return Err(self.refuse(id, &why, advice));
+            }
+            self.warn_of_acceptance(id, &why);
         }
         Ok(Some(current))
     }
@@ -219,7 +194,7 @@ impl StoreGuard {
             Ok(Registered { id: registered, node: other, .. }) => {
                 self.yield_to(registered, table).await?;
                 let why = format!("{other} has served it from another store, {registered}");
-                self.refuse_unless(false, id, &why, OTHER_STORE_ADVICE)
+                Err(self.refuse(id, &why, OTHER_STORE_ADVICE))
             }
             Err(_logged) if is_known || is_accepted || !self.is_registered_file(current) => Ok(()),
             Err(why) => Err(StoreError::new(format!(
@@ -273,55 +248,51 @@ impl StoreGuard {
     }
 
     fn is_registered_file(&self, record: &StoreRecord) -> bool {
-        record.location != StoreRecord::DATABASE && self.node.state_store().registry.is_some()
+        !record.is_database() && self.node.state_store().registry.is_some()
     }
 
-    async fn record_owner(&self, id: StoreId, store: &dyn Owned) -> Result<bool, StoreError> {
-        let own = Owner::of(&self.node.current_credentials(), self.node.state_store().has_ephemeral_mesh);
-        let (mut expected, mut new) = (String::new(), String::new());
-        for _ in 0..OWNER_SWAPS_MAX {
-            let Some(stored) = store.swap(&expected, &new).await? else { return Ok(false) };
-            new = match Owner::parse(&stored) {
-                Some(found) if found.is_same_mesh(&own) => found.with_roots_of(&own).to_string(),
-                Some(other) => {
-                    let why = format!("it belongs to another mesh, {}", other.describe());
-                    let advice = "give each mesh its own file, database or schema, or take the store over";
-                    let may_take =
-                        !self.was_owned.load(Relaxed) && (other.is_ephemeral || self.is_accepted(id));
-                    self.refuse_unless(may_take, id, &why, advice)?;
-                    own.to_string()
-                }
-                None => own.to_string(),
-            };
-            if new == stored {
-                self.was_owned.store(true, Relaxed);
-                return Ok(true);
-            }
-            expected = stored;
+    async fn load_record(&self) -> Result<Option<StoreRecord>, StoreError> {
+        let mut record = self.record.lock().clone();
+        if let Some(folder) = self.node.folder().filter(|_| record.is_none()) {
+            let path = folder.join(&self.file);
+            record = blocking(move || StoreRecord::read(&path)).await?;
+            self.record.lock().clone_from(&record);
         }
-        Err(StoreError::new("the store does not keep the mesh that the node records in it"))
+        Ok(record)
+    }
+
+    /// Stores the record that `change` returns, if any.
+    async fn change_record(&self, change: impl FnOnce() -> Option<StoreRecord>) -> Result<(), StoreError> {
+        let _one_at_a_time = self.recording.lock().await;
+        let Some(record) = change() else { return Ok(()) };
+        if self.node.folder().is_some() && self.record.lock().as_ref() != Some(&record) {
+            let (node, file) = (Arc::clone(&self.node), self.file.clone());
+            let text = serde_json::to_string(&record).map_err(StoreError::new)?;
+            blocking(move || node.write_durably(&file, &text).map_err(StoreError::new)).await?;
+        }
+        *self.record.lock() = Some(record);
+        Ok(())
+    }
+
+    fn generation_of(&self, id: StoreId) -> Option<u64> {
+        self.record.lock().as_ref().filter(|it| it.id == id)?.generation
     }
 
     pub(super) fn is_accepted(&self, id: StoreId) -> bool {
         self.node.state_store().accepted.contains(&id.0)
     }
 
-    fn refuse_unless(
-        &self,
-        is_allowed: bool,
-        id: StoreId,
-        why: &str,
-        advice: &str,
-    ) -> Result<(), StoreError> {
+    fn warn_of_acceptance(&self, id: StoreId, why: &str) {
         let service = &*self.service;
-        if is_allowed {
-            tracing::warn!(target: "qmesh::store", service, %id, "the node accepts a store, although {why}");
-            return Ok(());
-        }
+        tracing::warn!(target: "qmesh::store", service, %id, "the node accepts a store, although {why}");
+    }
+
+    /// Keeps the store closed until the node stops.
+    fn refuse(&self, id: StoreId, why: &str, advice: &str) -> StoreError {
         let refusal = StoreError::new(format!("{why}; {advice}: restart with `--accept-store {id}`"));
-        tracing::error!(target: "qmesh::store", service, "the node refuses a store: {refusal}");
+        tracing::error!(target: "qmesh::store", service = &*self.service, "the node refuses a store: {refusal}");
         self.health.refuse(id.to_string(), why);
-        Err(self.refusal.get_or_init(|| refusal).clone())
+        self.refusal.get_or_init(|| refusal).clone()
     }
 }
 

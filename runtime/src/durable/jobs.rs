@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     definition::{self, DELETION, Definition, SCHEDULE_MARK, Stored, job_name},
     entity::{Entity, Inner, LOOKAHEAD_MS, Loaded},
-    index, outbox, pause,
+    index, outbox,
     record::{DUE_NOW, REMINDER_BACKOFF, Record, Reminder},
     service::Service,
     store::{Action, Applied},
@@ -205,7 +205,7 @@ fn wait_out_pause(service: &Arc<Service>, cx: &Context) -> Failure {
         paused.pause.ended().await;
         core.discard_now();
     });
-    pause::failure(&service.name)
+    service.pause.failure(&service.name)
 }
 
 fn restore<S: Stored>(entity: &Arc<Entity>, stored: Option<&[u8]>, state: &mut S) -> Result<(), String> {

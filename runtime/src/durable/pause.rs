@@ -19,6 +19,8 @@ pub(super) const MARKER_KEY: &str = "";
 const PAUSED: &[u8] = b"paused";
 /// The marker of a pause during which the data is incomplete.
 const RESTORING: &[u8] = b"restoring";
+/// The marker of a store whose service has left its data in another one. Unlike the others, it ends with an import.
+const AWAITS_IMPORT: &[u8] = b"awaits import";
 
 /// What an instance knows about the marker.
 #[derive(Default)]
@@ -37,7 +39,11 @@ impl Pause {
     }
 
     pub(super) fn awaits_restore(&self) -> bool {
-        self.found.lock().1.as_deref() == Some(RESTORING)
+        matches!(self.found.lock().1.as_deref(), Some(RESTORING | AWAITS_IMPORT))
+    }
+
+    pub(super) fn awaits_import(&self) -> bool {
+        self.found.lock().1.as_deref() == Some(AWAITS_IMPORT)
     }
 
     /// When a read last found the marker.
@@ -64,30 +70,63 @@ impl Pause {
 
     /// The marker, as the row that an import must keep.
     pub(super) fn row(&self) -> Option<Row> {
-        self.found.lock().1.clone().map(|marker| Row::Entity(MARKER_KEY.to_owned(), marker, None))
+        let marker = self.found.lock().1.clone().filter(|marker| marker != AWAITS_IMPORT);
+        marker.map(|marker| Row::Entity(MARKER_KEY.to_owned(), marker, None))
+    }
+
+    /// The failure of a call to the paused service.
+    pub(super) fn failure(&self, service: &str) -> Failure {
+        let detail = if self.awaits_import() {
+            format!("{service} had another store before, and awaits an import; see `qmesh doctor`")
+        } else {
+            format!("an operator has paused {service}")
+        };
+        Failure::not_executed(Reason::Unavailable, detail)
     }
 }
 
 /// The write that sets the marker. A restore that is under way stays so.
 pub(super) fn set(marker: Option<Bytes>, is_restore: bool) -> Write {
+    let is_restore = is_restore || marker.as_deref() == Some(AWAITS_IMPORT);
     let marker = if is_restore { RESTORING.into() } else { marker.unwrap_or_else(|| PAUSED.into()) };
     Write { record: Some(marker), ..Write::default() }
 }
 
-/// Sets the marker before the instance has a writer.
-pub(super) async fn set_at_start(table: &dyn Table) -> Result<(), StoreError> {
+/// Pauses the service until a restore.
+pub(super) async fn await_restore(table: &dyn Table) -> Result<(), StoreError> {
+    change_at_start(table, |_| Some(RESTORING.into())).await
+}
+
+/// Pauses the service until an import, unless it is paused already.
+pub(super) async fn await_import(table: &dyn Table) -> Result<(), StoreError> {
+    change_at_start(table, |marker| marker.or_else(|| Some(AWAITS_IMPORT.into()))).await
+}
+
+/// Undoes [`await_import`].
+pub(super) async fn await_no_import(table: &dyn Table) -> Result<(), StoreError> {
+    change_at_start(table, |marker| marker.filter(|marker| marker != AWAITS_IMPORT)).await
+}
+
+/// Changes the marker before the instance has a writer.
+async fn change_at_start(
+    table: &dyn Table,
+    change: fn(Option<Bytes>) -> Option<Bytes>,
+) -> Result<(), StoreError> {
+    let is_changed = async || table.read(MARKER_KEY).await.map(|marker| change(marker.clone()) == marker);
+    if is_changed().await? {
+        return Ok(());
+    }
     let commit = async |action| table.commit(vec![Operation { key: MARKER_KEY.into(), action }]).await;
-    if let [Applied::Claimed(token, _)] = commit(Action::Claim).await?[..] {
-        commit(Action::Write(token, set(None, true))).await?;
+    if let Some(Applied::Claimed(token, marker)) = commit(Action::Claim).await?.pop() {
+        commit(Action::Write(token, Write { record: change(marker), ..Write::default() })).await?;
     }
     // Another instance that starts at the same time may have fenced the write.
-    table.read(MARKER_KEY).await?.map(drop).ok_or_else(|| StoreError::new("the service is not paused yet"))
+    is_changed()
+        .await?
+        .then_some(())
+        .ok_or_else(|| StoreError::new("another instance is pausing the service"))
 }
 
 pub(super) fn is_marker(row: &Row) -> bool {
     matches!(row, Row::Entity(key, ..) if key == MARKER_KEY)
-}
-
-pub(super) fn failure(service: &str) -> Failure {
-    Failure::not_executed(Reason::Unavailable, format!("an operator has paused {service}"))
 }

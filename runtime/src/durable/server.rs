@@ -2,9 +2,11 @@
 
 use std::{
     any::Any,
+    future::pending,
     sync::{Arc, OnceLock},
 };
 
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use super::{
@@ -17,7 +19,8 @@ use super::{
     idempotency::{self, ScopeOf},
     index, jobs, pause, postponed, scanner, scrub,
     service::Service,
-    store::{Place, Store},
+    store::{Place, Store, Table},
+    store_change::StoreChange,
     stuck,
     waker::{self, Waker, WrapWake},
 };
@@ -44,7 +47,7 @@ struct Durable<S> {
     /// The running service, for its companion.
     service: Arc<OnceLock<Arc<Service>>>,
     /// The id of the store, which the companion announces as its version.
-    store_id: Arc<OnceLock<String>>,
+    store_id: Arc<Mutex<Option<String>>>,
 }
 
 /// Another instance with a different store, to which this one must yield.
@@ -232,9 +235,12 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         server.wrap::<Gated<C>, Durable<S>>();
     let store = definition.store.clone().expect("the server has been checked");
     let status = Arc::new(StoreStatus::new(definition.describe()));
+    let (name, node) = (Arc::clone(&server.settings.name), node_of(&host));
+    let (health, file) = (Arc::clone(&status.health), format!("store-{name}.json"));
     let service = Arc::new(Service {
-        name: Arc::clone(&server.settings.name),
-        node: node_of(&host),
+        guard: StoreGuard::new(Arc::clone(&node), Arc::clone(&name), health, file),
+        name,
+        node,
         version: definition.version(),
         reminders: definition.jobs.keys().cloned().collect(),
         indexes: definition.indexes.keys().cloned().collect(),
@@ -269,21 +275,18 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
 fn around_entities(
     service: Arc<Service>,
     store: Arc<dyn Store>,
-    store_id: Arc<OnceLock<String>>,
+    store_id: Arc<Mutex<Option<String>>>,
     wrap: WrapWake,
 ) -> MakeAround {
     Box::new(move |endpoint| {
         let core = Arc::clone(&endpoint.core);
         service.waker.get_or_init(|| Waker::new(endpoint, service.node.as_caller(), wrap));
-        let Service { node, name, status, .. } = &*service;
-        let (health, file) = (Arc::clone(&status.health), format!("store-{name}.json"));
-        let guard = Arc::new(StoreGuard::new(Arc::clone(node), Arc::clone(name), health, file));
         Box::new(move |entities| {
             let (service, store, store_id) =
                 (Arc::clone(&service), Arc::clone(&store), Arc::clone(&store_id));
-            let (core, guard) = (Arc::clone(&core), Arc::clone(&guard));
+            let core = Arc::clone(&core);
             Box::pin(async move {
-                let result = run(&service, &*store, &guard, &store_id, entities).await;
+                let result = run(&service, &*store, &store_id, entities).await;
                 core.host.set_ready(&core, false).and(result)
             })
         })
@@ -294,15 +297,98 @@ fn around_entities(
 async fn run(
     service: &Service,
     store: &dyn Store,
-    guard: &StoreGuard,
-    id: &OnceLock<String>,
+    announced_id: &Mutex<Option<String>>,
     entities: Work,
 ) -> Result<(), String> {
-    let Service { name, node, status, .. } = service;
+    let Service { name, node, status, guard, .. } = service;
     // Stay out after a conflict. Otherwise this instance would take over with the wrong data.
     status.report().conflict.map_or(Ok(()), Err)?;
     let unusable = |why| format!("its store cannot be used: {why}");
     guard.may_open().map_err(unusable)?;
+    let table = open_table(service, store).await?;
+    let record = guard.admit(&table).await.map_err(unusable)?;
+    let is_empty =
+        table.list("", 1).await.map_err(|why| format!("its store cannot be read: {why}"))?.is_empty();
+    let (service_name, store) = (&**name, table.location());
+    let internal = node.serves_internal(name).then_some(true);
+    tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, internal, "the store is open");
+    if node.state_store().awaits_restore && is_empty && announced_id.lock().is_none() {
+        pause::await_restore(&*table).await.map_err(unusable)?;
+    }
+    let change = record.as_ref().and_then(|record| StoreChange::find(guard, record, is_empty));
+    let (id, id_text) = (StoreId(table.id()), StoreId(table.id()).to_string());
+    *announced_id.lock() = Some(change.as_ref().map_or(id, StoreChange::announced_id).to_string());
+    let yields_to_all = || change.as_ref().is_some_and(StoreChange::has_unconfirmed_file);
+    let find_other_store = || find_conflict(service, |other| yields_to_all() || other != id_text);
+    KeyHost::wait_for_discovery(Arc::clone(node)).await;
+    // An accepted store must not replace one that still confirms writes.
+    if let Some(record) = &record
+        && !(guard.is_accepted(id) && find_other_store().is_some())
+    {
+        guard.register(record, &*table).await.map_err(unusable)?;
+    }
+    if let Some(conflict) = find_other_store() {
+        return Err(conflict.give_way(service));
+    }
+    if change.is_some() {
+        pause::await_import(&*table).await.map_err(unusable)?;
+    } else if let Some(record) = &record {
+        guard.remember(record.clone().with_emptiness(is_empty)).await.map_err(unusable)?;
+    }
+    if guard.is_accepted(id) {
+        pause::await_no_import(&*table).await.map_err(unusable)?;
+    }
+    if !service.indexes.is_empty() {
+        table.build_index().await.inspect_err(|error| status.fail(error)).map_err(unusable)?;
+    }
+    service.follow_pause(&*table).await.map_err(|why| format!("its store cannot be read: {why}"))?;
+    *service.table.lock() = Some(Arc::clone(&table));
+    let (_open, writer) = (OpenTable(service), service.queue.open());
+    let conflict = async {
+        let mut changes = node.follow_changes();
+        loop {
+            if let Some(conflict) =
+                find_conflict(service, |other| yields_to_all() || other < id_text.as_str())
+            {
+                return conflict;
+            }
+            changes.changed().await;
+        }
+    };
+    let refusal = async {
+        let Some(record) = &record else { return pending().await };
+        let finish_change = async {
+            if let Some(change) = &change
+                && let Err(why) = change.finish(service, announced_id).await
+            {
+                return why;
+            }
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            why = finish_change => why,
+            refusal = guard.watch_owner(record, &table) => refusal,
+        }
+    };
+    tokio::select! {
+        biased;
+        never = writer.run(&*table, status, guard.advance(id, &table)) => match never {},
+        result = entities => result,
+        never = scanner::wake_due_entities(service, &*table) => match never {},
+        never = scanner::expire_replies(service, &*table) => match never {},
+        never = postponed::wake_entities(service, &*table) => match never {},
+        never = stuck::report(service, &*table) => match never {},
+        never = scrub::run(service, &*table) => match never {},
+        never = index::backfill(service, &*table) => match never {},
+        never = guard.finish_replacement(id) => match never {},
+        conflict = conflict => Err(conflict.give_way(service)),
+        refusal = refusal => Err(unusable(refusal)),
+    }
+}
+
+async fn open_table(service: &Service, store: &dyn Store) -> Result<Arc<dyn Table>, String> {
+    let Service { name, node, status, .. } = service;
     let StateStore { location, variables, refuses_files, .. } = node.state_store();
     let place = Place {
         service: name,
@@ -322,58 +408,7 @@ async fn run(
     if let Some(connections) = table.task_group() {
         node.tree().adopt_group(&format!("service/{name}/store"), &connections);
     }
-    let record = guard.admit(&table).await.map_err(unusable)?;
-    let is_empty =
-        table.list("", 1).await.map_err(|why| format!("its store cannot be read: {why}"))?.is_empty();
-    let (service_name, store) = (&**name, table.location());
-    let internal = node.serves_internal(name).then_some(true);
-    tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, internal, "the store is open");
-    if node.state_store().awaits_restore && is_empty && id.get().is_none() {
-        pause::set_at_start(&*table).await.map_err(unusable)?;
-    }
-    let id = id.get_or_init(|| format!("{:016x}", table.id()));
-    KeyHost::wait_for_discovery(Arc::clone(node)).await;
-    // An accepted store must not replace one that still confirms writes.
-    if let Some(record) = &record
-        && !(guard.is_accepted(record.id) && find_conflict(service, |other| other != id).is_some())
-    {
-        guard.register(record, &*table).await.map_err(unusable)?;
-    }
-    if let Some(conflict) = find_conflict(service, |other| other != id) {
-        return Err(conflict.give_way(service));
-    }
-    if let Some(record) = record {
-        guard.remember(record).await.map_err(unusable)?;
-    }
-    if !service.indexes.is_empty() {
-        table.build_index().await.inspect_err(|error| status.fail(error)).map_err(unusable)?;
-    }
-    service.follow_pause(&*table).await.map_err(|why| format!("its store cannot be read: {why}"))?;
-    *service.table.lock() = Some(Arc::clone(&table));
-    let (_open, writer) = (OpenTable(service), service.queue.open());
-    let conflict = async {
-        let mut changes = node.follow_changes();
-        loop {
-            if let Some(conflict) = find_conflict(service, |other| other < id.as_str()) {
-                return conflict;
-            }
-            changes.changed().await;
-        }
-    };
-    tokio::select! {
-        biased;
-        never = writer.run(&*table, status) => match never {},
-        result = entities => result,
-        never = scanner::wake_due_entities(service, &*table) => match never {},
-        never = scanner::expire_replies(service, &*table) => match never {},
-        never = postponed::wake_entities(service, &*table) => match never {},
-        never = stuck::report(service, &*table) => match never {},
-        never = scrub::run(service, &*table) => match never {},
-        never = index::backfill(service, &*table) => match never {},
-        never = guard.finish_replacement(StoreId(table.id())) => match never {},
-        conflict = conflict => Err(conflict.give_way(service)),
-        refusal = guard.watch_owner(StoreId(table.id()), &table) => Err(unusable(refusal)),
-    }
+    Ok(table)
 }
 
 /// Finds another instance that announces a store id that this instance must yield to.

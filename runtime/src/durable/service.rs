@@ -16,8 +16,9 @@ use tokio::time::Instant;
 
 use super::{
     entity::Entity,
+    guard::{StoreGuard, StoreId},
     idempotency::ScopeOf,
-    pause::{self, Pause},
+    pause::Pause,
     read_ahead::ReadAhead,
     record::Record,
     store::{Action, Applied, StoreError, Table, Write},
@@ -56,6 +57,7 @@ pub(super) struct Service {
     /// The names that have a reminder job.
     pub(super) reminders: Vec<String>,
     pub(super) status: Arc<StoreStatus>,
+    pub(super) guard: StoreGuard,
     /// The open table. `None` while the service starts or restarts.
     pub(super) table: Mutex<Option<Arc<dyn Table>>>,
     pub(super) queue: Queue,
@@ -116,8 +118,11 @@ impl Service {
     pub(super) async fn follow_pause(&self, table: &dyn Table) -> Result<(), StoreError> {
         self.pause.read(table).await?;
         self.status.update(|report| report.is_paused = self.pause.is_on());
+        self.status
+            .health
+            .set_awaits_import(self.pause.awaits_import().then(|| StoreId(table.id()).to_string()));
         if self.pause.is_on() {
-            self.active.stop_all(&pause::failure(&self.name).with_outcome(Outcome::Unknown));
+            self.active.stop_all(&self.pause.failure(&self.name).with_outcome(Outcome::Unknown));
         }
         Ok(())
     }

@@ -20,6 +20,7 @@ use tokio::{
 use super::{
     barrier::Barrier,
     burst::BURST_CHECK,
+    pause::MARKER_KEY,
     store::{Action, Applied, Operation, StoreError, Table},
 };
 use crate::service::{COMMIT_OPERATIONS_MAX, StoreStatus};
@@ -145,7 +146,14 @@ impl Queue {
 }
 
 impl Writer<'_> {
-    pub(super) async fn run(self, table: &dyn Table, status: &StoreStatus) -> Infallible {
+    /// Awaits `preparation` before the first write of an entity.
+    pub(super) async fn run(
+        self,
+        table: &dyn Table,
+        status: &StoreStatus,
+        preparation: impl Future<Output = ()>,
+    ) -> Infallible {
+        let mut preparation = Some(preparation);
         loop {
             while self.0.is_empty() {
                 self.0.added.notified().await;
@@ -158,8 +166,13 @@ impl Writer<'_> {
             if operations.is_empty() {
                 continue;
             }
-            let writes = operations.iter().filter(|it| matches!(it.action, Action::Write(..))).count();
+            let is_write = |operation: &&Operation| matches!(operation.action, Action::Write(..));
+            let writes = operations.iter().filter(is_write).count();
             status.begin_commit(operations.len());
+            let has_entity = || operations.iter().filter(is_write).any(|it| &*it.key != MARKER_KEY);
+            if let Some(preparation) = preparation.take_if(|_| has_entity()) {
+                preparation.await;
+            }
             let committed = table.commit(operations).await;
             status.end_commit(committed.as_ref().map(|_| writes).map_err(ToString::to_string));
             match committed {

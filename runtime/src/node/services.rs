@@ -5,7 +5,7 @@ use std::{
     any::Any,
     collections::BTreeMap,
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{
             AtomicBool, AtomicU64,
             Ordering::{AcqRel, Relaxed, Release},
@@ -61,7 +61,7 @@ struct OfferedService {
     endpoint: Arc<Endpoint>,
     record: ServiceRecord,
     /// Replaces the record's version once it is set.
-    late_version: Option<Arc<OnceLock<String>>>,
+    late_version: Option<Arc<Mutex<Option<String>>>>,
     /// For a *companion* service, which runs alongside a main service, the name of that main service. The
     /// companion accepts calls only while the main service does.
     main: Option<Arc<str>>,
@@ -70,8 +70,11 @@ struct OfferedService {
 
 impl OfferedService {
     fn record(&self) -> ServiceRecord {
-        let version = self.late_version.as_ref().and_then(|slot| slot.get()).unwrap_or(&self.record.version);
-        ServiceRecord { version: version.clone(), ..self.record.clone() }
+        let version = self.late_version.as_ref().and_then(|slot| slot.lock().clone());
+        ServiceRecord {
+            version: version.unwrap_or_else(|| self.record.version.clone()),
+            ..self.record.clone()
+        }
     }
 
     fn privacy(&self) -> Privacy {
@@ -386,6 +389,12 @@ impl NodeInner {
             .iter()
             .filter_map(|store| Some((store.key().clone(), store.report()?)))
             .collect_by_insert()
+    }
+
+    /// The ids of the stores that are older copies, by service.
+    pub(crate) fn rolled_back_stores(&self) -> BTreeMap<String, String> {
+        let stores = self.services.stores.iter();
+        stores.filter_map(|store| Some((store.key().clone(), store.rolled_back()?))).collect_by_insert()
     }
 
     /// The endpoints of the services on this node, by name.

@@ -142,6 +142,9 @@ pub struct About {
     /// The stores that are unusable, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) unusable_stores: BTreeMap<String, UnusableStore>,
+    /// The ids of the stores that are older copies, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) rolled_back_stores: BTreeMap<String, String>,
     /// The node's traffic policy. `None` if its version does not support policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) policy: Option<NodePolicy>,

@@ -14,12 +14,20 @@ const FAILED_WRITES_SHOWN: Duration = Duration::from_secs(10);
 /// A store is unusable if its periodic check takes this long.
 const CHECK_STALLED: Duration = Duration::from_secs(10);
 
+const AWAITS_IMPORT: &str =
+    "the service had another store before, so this one awaits an import; check `--state-store`";
+
 #[derive(Debug, Default)]
 pub(crate) struct StoreHealth(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
     refusal: Option<UnusableStore>,
+    /// The id of a store that awaits the data of an earlier one.
+    awaits_import: Option<String>,
+    /// The id of a store that is an older copy. The node stays ready.
+    rolled_back: Option<String>,
+    has_written: bool,
     /// A problem that the service has found itself.
     problem: Option<&'static str>,
     checking_since: Option<Instant>,
@@ -36,19 +44,40 @@ struct FailedWrites {
 
 impl StoreHealth {
     pub(crate) fn report(&self) -> Option<UnusableStore> {
-        let Inner { refusal, problem, checking_since, failed_check, failed_writes } = &*self.0.lock();
+        let Inner { refusal, awaits_import, problem, checking_since, failed_check, failed_writes, .. } =
+            &*self.0.lock();
+        let awaiting = |id| UnusableStore { why: AWAITS_IMPORT.to_owned(), refused_id: Some(id) };
+        let refusal = refusal.clone().or_else(|| awaits_import.clone().map(awaiting));
         let writes = failed_writes
             .as_ref()
             .filter(|it| it.count >= FAILED_WRITES_MIN && it.last_at.elapsed() < FAILED_WRITES_SHOWN);
         let stall = checking_since.filter(|it| it.elapsed() >= CHECK_STALLED).map(|_| "it does not answer");
         let reasons = [*problem, failed_check.as_deref(), writes.map(|it| &*it.why), stall];
         let why = reasons.into_iter().flatten().next();
-        refusal.clone().or_else(|| Some(UnusableStore { why: why?.to_owned(), refused_id: None }))
+        refusal.or_else(|| Some(UnusableStore { why: why?.to_owned(), refused_id: None }))
     }
 
     /// Refuses the store with this id until the node stops.
     pub(crate) fn refuse(&self, id: String, why: &str) {
         self.0.lock().refusal = Some(UnusableStore { why: events::why(why), refused_id: Some(id) });
+    }
+
+    pub(crate) fn set_awaits_import(&self, id: Option<String>) {
+        self.0.lock().awaits_import = id;
+    }
+
+    pub(crate) fn rolled_back(&self) -> Option<String> {
+        self.0.lock().rolled_back.clone()
+    }
+
+    /// Returns whether the store was rolled back before.
+    pub(crate) fn set_rolled_back(&self, id: Option<String>) -> bool {
+        std::mem::replace(&mut self.0.lock().rolled_back, id).is_some()
+    }
+
+    /// Whether a write has succeeded since the last call.
+    pub(crate) fn take_has_written(&self) -> bool {
+        std::mem::take(&mut self.0.lock().has_written)
     }
 
     pub(crate) fn set_problem(&self, problem: Option<&'static str>) {
@@ -65,7 +94,8 @@ impl StoreHealth {
     }
 
     pub(crate) fn end_write(&self, error: Option<impl Display>) {
-        let failed = &mut self.0.lock().failed_writes;
+        let Inner { failed_writes: failed, has_written, .. } = &mut *self.0.lock();
+        *has_written |= error.is_none();
         let count = failed.as_ref().map_or(1, |failed| failed.count.saturating_add(1));
         *failed = error.map(|why| FailedWrites { count, last_at: Instant::now(), why: events::why(why) });
     }

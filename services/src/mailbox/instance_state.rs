@@ -27,6 +27,9 @@ const UNSTORED_BYTES_MAX: u64 = 256 << 20;
 /// When a batch has this many changes, timers wait for the next batch. This limits the disk space that a batch needs.
 const TIMED_CHANGES: usize = 16_384;
 
+/// An import recognizes this error by its text.
+pub(super) const AWAITS_IMPORT: &str =
+    "the node had another store before, so its file awaits an import; see `qmesh doctor`";
 /// The problem of a [detached](crate::mailbox::Store::is_detached) store. Callers see it, so it has no path.
 const DETACHED: &str =
     "the mailbox file was deleted or replaced; run `qmesh mailbox export` before its node stops";
@@ -45,6 +48,8 @@ pub(super) struct InstanceState {
     pub(super) store: Option<StoreRecord>,
     /// Whether the shared store differs from the store that the node used before.
     pub(super) has_lost_database: bool,
+    /// Whether the node has a file after another store, as it would after losing its setting.
+    pub(super) awaits_import: bool,
     /// Whether the store was [detached](crate::mailbox::Store::is_detached) after the last batch.
     pub(super) is_detached: bool,
     /// The mailboxes being loaded from a shared store, and whether the instance still owns each.
@@ -116,6 +121,7 @@ impl InstanceState {
             marks: Marks::default(),
             store: None,
             has_lost_database: false,
+            awaits_import: false,
             is_detached: false,
             loading: BTreeMap::new(),
             mailboxes: BTreeMap::new(),
@@ -139,6 +145,7 @@ impl InstanceState {
             // Report `Moving` regardless of why the instance stopped, because the call has changed nothing.
             InstancePhase::Ended(_) => Err(MailboxError::Moving),
             InstancePhase::Starting => Ok(Location::Wait),
+            _ if self.awaits_import => Ok(Location::Away(self.name.clone())),
             InstancePhase::Serving | InstancePhase::Stopping if !self.is_shared => {
                 Ok(self.locate_among_members(mailbox))
             }
@@ -154,12 +161,16 @@ impl InstanceState {
 
     /// Whether the instance runs without the store that has its mailboxes.
     pub(super) fn has_lost_store(&self) -> bool {
-        self.has_lost_database || self.members.has_lost_store(&self.name)
+        self.has_lost_database || self.awaits_import || self.members.has_lost_store(&self.name)
     }
 
     /// Why the node is not ready, if its store is the reason.
     pub(super) fn store_problem(&self) -> Option<&'static str> {
-        let lost = "the store that this node had is missing or was replaced; see `qmesh doctor`";
+        let lost = if self.awaits_import {
+            AWAITS_IMPORT
+        } else {
+            "the store that this node had is missing or was replaced; see `qmesh doctor`"
+        };
         self.is_detached.then_some(DETACHED).or_else(|| self.has_lost_store().then_some(lost))
     }
 

@@ -42,33 +42,56 @@ impl Instance {
             self.with(InstanceState::mark_legacy_partial_mailboxes);
             false
         };
-        self.with(|state| (state.store, state.has_lost_database) = (record.clone(), is_lost));
+        let awaits_import = record.as_ref().is_some_and(|record| self.may_have_lost_setting(record));
+        self.with(|state| {
+            (state.store, state.has_lost_database, state.awaits_import) =
+                (record.clone(), is_lost, awaits_import);
+        });
         self.flush(store, true).await?;
-        // Record this store for the next start, with one exception: a shared database that replaces a lost
-        // database is not recorded. A file that replaces a lost file can be recorded, because this instance's
-        // entry in the member list still identifies the lost file.
-        match record.filter(|_| !is_lost) {
+        // Record this store for the next start, unless it has yet to be accepted. A file that replaces a lost
+        // file can be recorded, because this instance's entry in the member list still identifies the lost file.
+        match record.filter(|_| !is_lost && !awaits_import) {
             Some(record) => self.guard.remember(record).await.map_err(StoreError::new),
             None => Ok(()),
         }
     }
 
+    /// Starts to serve from a database that replaces a lost one, or from a file that awaits an import. Returns
+    /// whether the instance had either.
+    pub(super) async fn accept_store(&self) -> Result<bool, MailboxError> {
+        let unaccepted =
+            self.with(|state| state.store.clone().filter(|_| state.has_lost_database || state.awaits_import));
+        let Some(record) = unaccepted else { return Ok(false) };
+        self.guard.remember(record).await.map_err(|why| MailboxError::Store(why.to_string()))?;
+        self.with(|state| {
+            (state.has_lost_database, state.awaits_import) = (false, false);
+            self.guard.set_problem(state.store_problem());
+        });
+        self.changed.notify_waiters();
+        Ok(true)
+    }
+
     /// Returns once another mesh has taken the store over.
     pub(super) async fn watch_owner(&self) -> StoreError {
-        match self.with(|state| state.store.as_ref().map(|store| store.id)) {
-            Some(id) => StoreError::new(self.guard.watch_owner(id, self).await),
-            None => pending().await,
-        }
+        let Some(record) = self.with(|state| state.store.clone()) else { return pending().await };
+        self.guard.advance(record.id, self).await;
+        StoreError::new(self.guard.watch_owner(&record, self).await)
+    }
+
+    /// Whether the node has a file after a database, or its default file after another one.
+    fn may_have_lost_setting(&self, current: &StoreRecord) -> bool {
+        let earlier = self.guard.left_behind(current).filter(|_| !current.is_database());
+        earlier.is_some_and(|earlier| earlier.is_database() || current.location.is_empty())
     }
 
     /// Refuses the store of another mesh. Returns the store that the node last had in the same location.
     async fn check_identity(&self, current: &StoreRecord) -> Result<Option<StoreId>, durable::StoreError> {
-        self.guard.check_owner(current.id, self).await?;
+        self.guard.check_owner(current, self).await?;
         let earlier = self.guard.earlier(current).await?;
         // Earlier versions kept no record, so look for their store file instead.
         let has_file =
             || self.node.folder().is_some_and(|folder| folder.join(Embedded::MAILBOX_FILE).exists());
-        if earlier.is_none() && current.location == StoreRecord::DATABASE && has_file() {
+        if earlier.is_none() && current.is_database() && has_file() {
             self.guard.warn_of_move("");
         }
         Ok(earlier.filter(|earlier| earlier.location == current.location).map(|earlier| earlier.id))

@@ -547,16 +547,13 @@ impl Mailbox for Handler {
     async fn forget(&self, cx: &Context, node: String) -> Result<(), MailboxError> {
         check_operator(cx, &self.persistent.service.owners)?;
         let instance = self.instance();
-        let replaced = instance.with(|state| state.store.clone().filter(|_| state.has_lost_database));
-        if let Some(record) = replaced.filter(|_| node == cx.node()) {
-            let stored = instance.guard.remember(record).await;
-            stored.map_err(|why| MailboxError::Store(why.to_string()))?;
-            instance.with(|state| state.has_lost_database = false);
-            instance.guard.set_problem(None);
-            instance.changed.notify_waiters();
+        if node == cx.node() && instance.accept_store().await? {
             return Ok(());
         }
-        if node != cx.node() && instance.with(|state| state.is_shared && state.members.is_live(&node)) {
+        // Only such an instance itself knows whether it waits for its store to be accepted.
+        let is_unlisted =
+            |state: &mut InstanceState| state.is_shared || state.members.standing(&node).is_none();
+        if node != cx.node() && instance.with(|state| is_unlisted(state) && state.members.is_live(&node)) {
             return Err(MailboxError::Elsewhere(node));
         }
         let commit = instance.with(|state| {

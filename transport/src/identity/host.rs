@@ -18,6 +18,8 @@ use crate::Address;
 
 /// The subdirectory of a data directory that holds the CA.
 const AUTHORITY: &str = "authority";
+/// An empty file beside a CA that nobody has asked for.
+const AUTOMATIC_FILE: &str = "automatic";
 /// The files in the subdirectory of a node or client.
 const KEY_FILE: &str = "key.pem";
 const CERTIFICATE_FILE: &str = "certificate.pem";
@@ -69,7 +71,13 @@ impl Host {
         if let Some(host) = Self::read(dir)? {
             return Ok(host);
         }
-        Ok(Self::with_authority(dir, Authority::create_if_missing(&dir.join(AUTHORITY), mesh)?))
+        let authority = Authority::create_if_missing(&dir.join(AUTHORITY), mesh)?;
+        files::write(&dir.join(AUTHORITY).join(AUTOMATIC_FILE), "")?;
+        Ok(Self::with_authority(dir, authority))
+    }
+
+    pub(super) fn has_automatic_authority(&self) -> bool {
+        self.dir.join(AUTHORITY).join(AUTOMATIC_FILE).exists()
     }
 
     fn with_authority(dir: &Path, authority: Authority) -> Self {

@@ -1,9 +1,11 @@
-//! The mesh that owns a store: its name, and the root CAs that it has had. Pure.
+//! The mesh that owns a store: its name, the root CAs that it has had, and the store's generation. Pure.
 
 use std::fmt;
 
 use qmesh_transport::Credentials;
 use serde::{Deserialize, Serialize};
+
+use crate::node::StateStore;
 
 /// Maximum root CAs that a store records. A node adds at most half as many, and the oldest are dropped.
 const OWNER_ROOTS_MAX: usize = 32;
@@ -18,15 +20,30 @@ pub(super) struct Owner {
     /// Whether the mesh ends with its process. The next mesh may then take the store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_ephemeral: bool,
+    /// Whether the mesh has a CA for development. A fresh one may take the store once this mesh has stopped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_automatic: bool,
+    /// A random number by which another mesh asks for the store. Every running node of the owner removes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) claim: Option<u64>,
+    /// Rises while the store is written to. Nodes of cc31c7e8 remove it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) generation: Option<u64>,
 }
 
 impl Owner {
-    pub(super) fn of(credentials: &Credentials, is_ephemeral: bool) -> Self {
+    pub(super) fn of(credentials: &Credentials, settings: &StateStore) -> Self {
         let (mut ids, replaced) = (credentials.authority_ids(), credentials.replaced_authority_ids());
         ids.retain(|id| !replaced.contains(id));
         let roots = ids.iter().chain(&replaced).take(OWNER_ROOTS_MAX / 2);
         let roots = roots.map(|id| format!("{id:.ROOT_ID_CHARACTERS$}")).collect();
-        Self { mesh: credentials.mesh().to_owned(), roots, is_ephemeral }
+        Self {
+            mesh: credentials.mesh().to_owned(),
+            roots,
+            is_ephemeral: settings.has_ephemeral_mesh,
+            is_automatic: settings.has_automatic_mesh,
+            ..Self::default()
+        }
     }
 
     /// `None` if the store has no owner. An unreadable owner differs from every mesh.
@@ -36,6 +53,11 @@ impl Owner {
 
     pub(super) fn is_same_mesh(&self, other: &Self) -> bool {
         self.mesh == other.mesh && self.roots.iter().any(|root| other.roots.contains(root))
+    }
+
+    /// Whether the store lacks writes that it had at the `recorded` generation.
+    pub(super) fn is_older_than(&self, recorded: Option<u64>) -> bool {
+        self.generation.is_some() && self.generation < recorded
     }
 
     /// Keeps the earlier roots too, for the nodes that have not followed a replacement yet.

@@ -18,11 +18,17 @@ pub struct StoreId(pub u64);
 /// A store's identity and location. Not a stable API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreRecord {
-    format: u32,
+    pub(super) format: u32,
     /// Its identity.
     pub id: StoreId,
-    /// Another store in the same location is a loss, and one in another location is the operator's choice.
+    /// Another store in the same location is a loss, and one in another location is a change of the setting.
     pub location: String,
+    /// The latest generation that the node has given to the store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) generation: Option<u64>,
+    /// Whether the store is a file that has no entities, so that the node may leave it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_empty: bool,
 }
 
 // === impl StoreRecord ===
@@ -34,7 +40,18 @@ impl StoreRecord {
     /// Creates a record in the latest format.
     #[must_use]
     pub const fn new(id: StoreId, location: String) -> Self {
-        Self { format: FORMAT, id, location }
+        Self { format: FORMAT, id, location, generation: None, is_empty: false }
+    }
+
+    /// Whether other nodes may share the store.
+    #[must_use]
+    pub fn is_database(&self) -> bool {
+        self.location == Self::DATABASE
+    }
+
+    /// Notes whether the store has no entities. In a database, other nodes may add some at any time.
+    pub(crate) fn with_emptiness(self, is_empty: bool) -> Self {
+        Self { is_empty: is_empty && !self.is_database(), ..self }
     }
 
     /// Like [`new`](Self::new), but the location of a file in `folder` stays the same when that folder moves,
@@ -107,7 +124,11 @@ mod tests {
         let path = folder.path().join("store.json");
         assert_eq!(StoreRecord::read(&path).unwrap(), None);
         fs::write(&path, r#"{"format":1,"id":"00000000000000ff","location":"mail.db"}"#).unwrap();
-        let record = StoreRecord { format: 1, id: StoreId(255), location: "mail.db".to_owned() };
+        let record = StoreRecord::new(StoreId(255), "mail.db".to_owned());
+        assert_eq!(StoreRecord::read(&path).unwrap(), Some(record.clone()));
+        fs::write(&path, r#"{"format":1,"id":"ff","location":"mail.db","generation":7,"is_empty":true}"#)
+            .unwrap();
+        let record = StoreRecord { generation: Some(7), is_empty: true, ..record };
         assert_eq!(StoreRecord::read(&path).unwrap(), Some(record));
         for wrong in ["", r#"{"format":2,"id":"ff","location":""}"#, r#"{"format":1,"id":"x","location":""}"#]
         {

@@ -1,4 +1,4 @@
-//! Findings about stores that keep their node from being ready.
+//! Findings about stores that keep their node from being ready, or have lost writes.
 
 use super::{Finding, MeshReports, warning};
 use crate::events::Severity;
@@ -28,6 +28,16 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
                 found
                     .push(warning("store_unusable", service, what, "check the database or the disk").error());
             }
+        }
+        let ids = Vec::from_iter(about.rolled_back_stores.values().map(String::as_str)).join(",");
+        for service in about.rolled_back_stores.keys() {
+            let what = format!(
+                "{node} serves {service} from an older copy of its store, so confirmed writes may be lost"
+            );
+            let advice = format!(
+                "restart {node} with the latest copy, or with `--accept-store {ids}` to keep this one"
+            );
+            found.push(warning("store_rolled_back", service, what, advice).error());
         }
     }
     found

@@ -1,10 +1,8 @@
 //! The hooks through which a higher layer adds durability to a server.
 
-use std::{
-    any::Any,
-    marker::PhantomData,
-    sync::{Arc, OnceLock},
-};
+use std::{any::Any, marker::PhantomData, sync::Arc};
+
+use parking_lot::Mutex;
 
 use super::{Extension, Server, SpawnableService, start::MakeAround};
 use crate::service::{AnyContract, Host, Lifecycle, Serve, StoreStatus};
@@ -36,7 +34,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     }
 
     /// Announces a version that is known only after the service has started.
-    pub(crate) fn late_version(mut self, version: Arc<OnceLock<String>>) -> Self {
+    pub(crate) fn late_version(mut self, version: Arc<Mutex<Option<String>>>) -> Self {
         self.settings.late_version = Some(version);
         self
     }

@@ -1,11 +1,8 @@
 //! The part of a server that does not depend on the types of its contract and state.
 
-use std::{
-    any::Any,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{any::Any, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use qmesh_discovery::ServiceRecord;
 
 use crate::{
@@ -47,7 +44,7 @@ pub(crate) struct Settings {
     pub(super) inspection: Option<Inspection>,
     pub(super) version: String,
     /// Replaces `version` once it is set.
-    pub(super) late_version: Option<Arc<OnceLock<String>>>,
+    pub(super) late_version: Option<Arc<Mutex<Option<String>>>>,
     pub(crate) on_queued: Option<OnQueued>,
     pub(super) weight: u32,
     pub(super) policies: Vec<Policy>,
@@ -242,7 +239,7 @@ impl dyn AnyServer {
     }
 
     /// The version that replaces the record's once it is set.
-    pub(crate) fn version_slot(&self) -> Option<Arc<OnceLock<String>>> {
+    pub(crate) fn version_slot(&self) -> Option<Arc<Mutex<Option<String>>>> {
         self.settings().late_version.clone()
     }
 

@@ -180,6 +180,35 @@ async fn a_due_reminder_waits_for_the_last_import_even_across_a_restart() {
 }
 
 #[tokio::test]
+async fn a_transfer_survives_a_change_of_the_store_by_single_imports() {
+    let host = Host::new();
+    let start = async |store: &str| {
+        let node = node(&host, "bank").state_store(store).serve(account::server(Configured));
+        let node = node.serve(teller::server(Configured)).start().await.unwrap();
+        let has_both = |all: &serde_json::Value| all.to_string().matches("\"state.bank.").count() == 2;
+        host.eventually(&["services"], has_both).await;
+        node
+    };
+    let bank = start("").await;
+    account(&bank, 0).deposit(10_000).await.unwrap();
+    host.json(&["state", "pause", "bank.Account"]).await;
+    teller(&bank, 0).order("0", "1", 1500).await.unwrap();
+    for service in ["bank.Teller", "bank.Account"] {
+        host.json(&["state", "export", service, service]).await;
+    }
+    bank.shutdown().await;
+
+    let bank = start(host.path().to_str().unwrap()).await;
+    host.json(&["state", "import", "bank.Teller", "bank.Teller", "--replace"]).await;
+    let early = account(&bank, 0).deposit(1).retries(0).await.unwrap_err();
+    assert_eq!(early.outcome(), Outcome::NotExecuted, "{early}");
+    host.json(&["state", "import", "bank.Account", "bank.Account", "--replace"]).await;
+    let paid = Ok(Ledger { cents: 1500, bookings: 1 });
+    eventually(PATIENCE, "the transfer", async || account(&bank, 1).statement().await == paid).await;
+    bank.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_backup_has_maps_mailboxes_and_the_policy_and_is_verified_before_a_restore() {
     let host = Host::new();
     let (_maps, mail) =

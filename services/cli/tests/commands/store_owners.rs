@@ -50,6 +50,54 @@ async fn a_backup_moves_to_another_store_and_to_another_mesh() {
 }
 
 #[tokio::test]
+async fn a_store_with_data_is_left_only_on_request() {
+    let host = Host::new();
+    ["empty", "first", "second"].iter().for_each(|it| fs::create_dir(host.path().join(it)).unwrap());
+    let unused = serve(&host, &["--state-store", "empty"]).await;
+    unused.signal("TERM");
+    assert_eq!(unused.exited().await, 0);
+    assert_eq!(add_and_stop(&host, serve(&host, &["--state-store", "first"]).await).await, 1);
+
+    let node = serve(&host, &[]).await;
+    assert!(host.run(&["backup", "wrong"]).await.stderr.contains("awaits"));
+    host.json(&["state", "resume", "--all"]).await;
+    assert_eq!(add_and_stop(&host, node).await, 1);
+
+    let waiting = serve(&host, &["--state-store", "second"]).await;
+    let refused = host.run(&["health"]).await;
+    assert!(refused.code == 1 && refused.stderr.contains("another store before"), "{refused:?}");
+    let found = host.run(&["doctor", "-o", "json"]).await.stdout;
+    let id = &found.split_once("--accept-store ").unwrap().1[..16];
+    waiting.signal("TERM");
+    assert_eq!(waiting.exited().await, 0);
+    let node = serve(&host, &["--state-store", "second", "--accept-store", id]).await;
+    assert_eq!(add_and_stop(&host, node).await, 1);
+    assert_eq!(add_and_stop(&host, serve(&host, &["--state-store", "second"]).await).await, 2);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_fresh_development_mesh_takes_over_from_a_stopped_one_in_postgres() {
+    let database = qmesh_test_support::postgres::Server::start();
+    let serve = ["mailbox", "serve", "--name", "post", "--postgres", &database.url()];
+    let is_refused = async |host: &Host| host.run(&serve).await.stderr.contains("belongs to another mesh");
+    let (first, second, deliberate) = (Host::new(), Host::new(), Host::new());
+    let node = first.start(&serve).await;
+    first.json(&["mailbox", "send", "bob", "hello"]).await;
+    assert!(is_refused(&second).await, "the first mesh still runs");
+    node.signal("TERM");
+    assert_eq!(node.exited().await, 0);
+    deliberate.json(&["ca", "init"]).await;
+    assert!(is_refused(&deliberate).await, "its CA is not automatic");
+
+    let node = second.spawn(&serve);
+    second.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
+    assert!(second.run(&["mailbox", "peek", "bob", "--as", "bob"]).await.stdout.contains("hello"));
+    node.signal("TERM");
+    assert!(node.exited().await.stderr.contains("although it belongs to another mesh"));
+}
+
+#[tokio::test]
 async fn a_program_with_an_ephemeral_ca_opens_its_store_again() {
     let host = Host::new();
     for revision in 1..=2 {

@@ -1,17 +1,21 @@
 //! Reads a backup and sends each record to the instance that owns its mailbox.
 
-use std::ops::AddAssign;
+use std::{collections::BTreeSet, ops::AddAssign};
 
 use serde::{Deserialize, Serialize};
 use tokio::io::AsyncRead;
 
-use crate::mailbox::backup::{
-    BackupError, Backups, Progress,
-    format::Reader,
-    protocol::{PAGE_BYTES_MAX, PAGE_RECORDS_MAX, ROLLBACK, Written, split},
-    record::Record,
-    survey::{RetryDeadline, Survey, call},
-    transport::Transport,
+use crate::mailbox::{
+    MailboxError,
+    backup::{
+        BackupError, Backups, Progress,
+        format::Reader,
+        protocol::{PAGE_BYTES_MAX, PAGE_RECORDS_MAX, ROLLBACK, Written, split},
+        record::Record,
+        survey::{RetryDeadline, Survey, call},
+        transport::Transport,
+    },
+    instance_state::AWAITS_IMPORT,
 };
 
 /// The result of an import. Dead letters count as messages.
@@ -88,9 +92,10 @@ impl<T: Transport> Backups<T> {
         run: u64,
         mut reader: Reader<impl AsyncRead + Unpin>,
     ) -> Result<Imported, BackupError> {
-        let survey = self.survey(&mut RetryDeadline::default()).await?;
+        let name = format!("{kind}{run:016x}");
+        let survey = self.survey_for_import(&name).await?;
         let (retry_deadline, counts) = (RetryDeadline::default(), Imported::default());
-        let mut run = ImportRun { name: format!("{kind}{run:016x}"), survey, retry_deadline, counts };
+        let mut run = ImportRun { name, survey, retry_deadline, counts };
         loop {
             let mut page = Vec::new();
             let has_more = read_page(&mut page, &mut reader).await;
@@ -98,6 +103,22 @@ impl<T: Transport> Backups<T> {
             (self.on_progress)(Progress { done: reader.contents().all_messages(), expected: None });
             if !has_more? {
                 return Ok(run.counts);
+            }
+        }
+    }
+
+    /// Also sends an empty page to each instance that awaits an import, which makes it serve from its file.
+    async fn survey_for_import(&mut self, run: &str) -> Result<Survey, BackupError> {
+        let mut told = BTreeSet::new();
+        loop {
+            match self.survey(&mut RetryDeadline::default()).await {
+                Err(BackupError::Instance { node, error: MailboxError::Invalid(why) })
+                    if why == AWAITS_IMPORT && !told.contains(&node) =>
+                {
+                    call(&node, self.transport.import(&node, run, split(&Vec::<Record>::new()))).await?;
+                    told.insert(node);
+                }
+                result => return result,
             }
         }
     }

@@ -18,7 +18,7 @@ use crate::{
             write::Checkpoints,
         },
         instance::{Instance, unix_ms},
-        instance_state::{InstancePhase, InstanceState},
+        instance_state::{AWAITS_IMPORT, InstancePhase, InstanceState},
         mailbox_state::MailboxState,
         report::CurrentInstance,
     },
@@ -94,6 +94,9 @@ impl Instance {
     fn view(&self, state: &InstanceState) -> Result<View, MailboxError> {
         if state.phase != InstancePhase::Serving {
             return Err(MailboxError::Moving);
+        }
+        if state.awaits_import {
+            return Err(MailboxError::Invalid(AWAITS_IMPORT.to_owned()));
         }
         if state.has_lost_store() {
             return Err(MailboxError::Invalid("the node has lost its store".to_owned()));
@@ -185,6 +188,9 @@ impl Backup for Handler {
         let timed_out = |_late| MailboxError::Invalid("the page has not arrived within a minute".to_owned());
         let records: Vec<Record> = timeout(CALL_MAX, join(records)).await.map_err(timed_out)??;
         records.iter().try_for_each(|record| self.check_topics(cx, record))?;
+        if instance.with(|state| state.awaits_import) {
+            instance.accept_store().await?;
+        }
         let checkpoints = Arc::clone(&self.checkpoints);
         // Run this in a task, so that the checkpoints advance even if the call is cancelled.
         let writing = cx.node_ref().spawn(async move {

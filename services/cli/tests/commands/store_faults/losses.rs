@@ -1,12 +1,13 @@
-//! Stores that are missing, replaced, damaged, read-only or another mesh's.
+//! Stores that are missing, replaced, outdated, damaged, read-only or another mesh's.
 
 use std::{fs, path::PathBuf};
 
 use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
+use serde_json::Value;
 
 use super::{
     Scene,
-    users::{Confirmed, assert_no_write_is_confirmed},
+    users::{Confirmed, assert_no_write_is_confirmed, write_each},
 };
 
 const NODES: [&str; 3] = ["counters", "replicas", "post"];
@@ -31,13 +32,77 @@ pub(super) async fn a_missing_store_is_refused_until_it_is_accepted_for_a_backup
         not_ready(&scene, &NODES, "is missing or was replaced").await;
         assert_no_write_is_confirmed(caller).await;
     }
-    scene.accepted = refused_ids(&scene).await;
+    scene.accepted = ids_of(&scene, "store_refused", DURABLE_SERVICES.len()).await;
     assert_eq!(scene.host.run(&["mailbox", "forget", "post"]).await.code, 0);
     scene.kill().await;
     let caller = scene.start().await;
     ready(&scene).await;
     backups(&scene, "import").await;
     assert_eq!(Box::pin(Confirmed::read(&caller)).await, confirmed);
+}
+
+pub(super) async fn a_lost_setting_confirms_nothing_until_it_is_back(mut scene: Scene) {
+    let confirmed = scene.start_with_users().await.stop().await;
+    scene.use_files();
+    for _ in 0..2 {
+        scene.kill().await;
+        let caller = scene.start().await;
+        not_ready(&scene, &NODES, "another store before").await;
+        assert_no_write_is_confirmed(caller).await;
+    }
+    // The node with the wrong store runs first.
+    scene.use_database();
+    let url = scene.database().url();
+    let _right = scene.host.start(&["map", "serve", "--name", "right", "--state-store", &url]).await;
+    let gives_way = |found: &Value| found.to_string().contains("replicas refuses to serve");
+    scene.host.eventually_with_code(&["doctor", "--node", "right"], gives_way).await;
+    scene.kill().await;
+    assert_eq!(Box::pin(Confirmed::read(&scene.start().await)).await, confirmed);
+}
+
+pub(super) async fn exports_and_imports_move_the_data_to_files_without_a_flag(mut scene: Scene) {
+    let confirmed = scene.start_with_users().await.stop().await;
+    backups(&scene, "export").await;
+    scene.kill().await;
+    scene.use_files();
+    let caller = scene.start().await;
+    ids_of(&scene, "store_refused", DURABLE_SERVICES.len()).await;
+    not_ready(&scene, &NODES, "another store before").await;
+    backups(&scene, "import").await;
+    assert_eq!(Box::pin(Confirmed::read(&caller)).await, confirmed);
+    ready(&scene).await;
+    caller.shutdown().await;
+    scene.kill().await;
+    assert_eq!(Box::pin(Confirmed::read(&scene.start().await)).await, confirmed);
+}
+
+pub(super) async fn an_older_copy_is_reported_until_it_is_accepted(mut scene: Scene) {
+    scene.start_with_users().await.stop().await;
+    scene.kill().await;
+    for file in files(&scene, ".db") {
+        fs::copy(&file, file.with_extension("copy")).unwrap();
+    }
+    if scene.has_database() {
+        scene.database().sql("CREATE DATABASE copy TEMPLATE postgres");
+    }
+    write_each(scene.start().await).await;
+    scene.kill().await;
+    files(&scene, ".copy").iter().for_each(|copy| fs::rename(copy, copy.with_extension("db")).unwrap());
+    if scene.has_database() {
+        scene.connect_to(&format!("{} dbname=copy", scene.database().url()));
+    }
+    let mut ids = String::new();
+    for _ in 0..2 {
+        write_each(scene.start().await).await;
+        ids = ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+        scene.kill().await;
+    }
+    for accepted in [ids, String::new()] {
+        scene.accepted = accepted;
+        write_each(scene.start().await).await;
+        ids_of(&scene, "store_rolled_back", 0).await;
+        scene.kill().await;
+    }
 }
 
 pub(super) async fn another_mesh_is_refused_until_it_accepts_the_stores(mut scene: Scene) {
@@ -49,12 +114,14 @@ pub(super) async fn another_mesh_is_refused_until_it_accepts_the_stores(mut scen
         .iter()
         .flat_map(|end| files(&scene, end))
         .for_each(|file| fs::remove_file(file).unwrap());
+    scene.host.json(&["ca", "init"]).await;
     let refusal = scene.mailbox_refusal().await;
     assert!(refusal.contains("belongs to another mesh"), "{refusal}");
     let caller = scene.start().await;
     not_ready(&scene, &DURABLE_NODES, "belongs to another mesh").await;
     assert_no_write_is_confirmed(caller).await;
-    for accepted in [format!("{},{}", refused_ids(&scene).await, ids_in(&refusal)), String::new()] {
+    let refused = ids_of(&scene, "store_refused", DURABLE_SERVICES.len()).await;
+    for accepted in [format!("{refused},{}", ids_in(&refusal)), String::new()] {
         scene.kill().await;
         scene.accepted = accepted;
         let caller = scene.start().await;
@@ -151,14 +218,13 @@ async fn wait_for_health(scene: &Scene, node: &str, code: i32, reason: &str) {
     .await;
 }
 
-/// The ids that `doctor` advises to accept, once it reports all durable services.
-async fn refused_ids(scene: &Scene) -> String {
-    let advice = |status: &serde_json::Value| {
-        let refusals =
-            status["findings"].as_array().unwrap().iter().filter(|it| it["kind"] == "store_refused");
-        Vec::from_iter(refusals.map(|it| ids_in(it["advice"].as_str().unwrap())))
+/// The ids that `doctor` advises to accept, once it has `count` findings of this kind.
+async fn ids_of(scene: &Scene, kind: &str, count: usize) -> String {
+    let advice = |status: &Value| {
+        let found = status["findings"].as_array().unwrap().iter().filter(|it| it["kind"] == kind);
+        Vec::from_iter(found.map(|it| ids_in(it["advice"].as_str().unwrap())))
     };
-    let has_all = |status: &_| advice(status).len() == DURABLE_SERVICES.len();
+    let has_all = |status: &_| advice(status).len() == count;
     advice(&scene.host.eventually_with_code(&["doctor", "--node", "replicas"], has_all).await.1).join(",")
 }
 

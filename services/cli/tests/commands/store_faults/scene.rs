@@ -58,6 +58,15 @@ impl Scene {
         }
     }
 
+    /// Takes the database from the settings of the nodes that start later.
+    pub(super) fn use_files(&mut self) {
+        self.url = None;
+    }
+
+    pub(super) fn use_database(&mut self) {
+        self.url = Some(self.database().url());
+    }
+
     /// Starts the nodes without waiting for them, and returns another node to call them from.
     pub(super) async fn start(&mut self) -> Node {
         let mut counters = Command::new(env::current_exe().unwrap());

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use qmesh::prelude::*;
 use qmesh_replicas::{
     Replicas,
@@ -30,6 +31,7 @@ use tokio::{
 
 /// The name of the entity, the mailbox, the map and the document.
 const NAME: &str = "caller";
+const USERS: [&str; 4] = ["entity", "mailbox", "map", "document"];
 
 #[qmesh::service(name = "tests.Counter")]
 trait Counter {
@@ -78,26 +80,33 @@ async fn serve_counters() {
 
 /// Checks that a write of each user fails or keeps waiting, and stops the node.
 pub(super) async fn assert_no_write_is_confirmed(node: Node) {
-    let (mail, replicas) = (Mailboxes::new(&node), Replicas::new(&node));
-    let write = async |user| {
-        match user {
-            "entity" => node.client::<CounterClient>().by_key(NAME).add(1).await.map(drop)?,
-            "mailbox" => mail.send(Message::to(NAME, "hello")).await.map(drop)?,
-            "map" => replicas.map::<u32>(NAME).await?.set("refused", &0).await.map(drop)?,
-            _ => {
-                let document = replicas.document(NAME).await?;
-                document.doc().get_or_insert_text("text").push(&mut document.doc().transact_mut(), "x");
-                document.saved().await?;
-            }
-        }
-        anyhow::Ok(())
-    };
-    let check = async |user| {
-        let result = timeout(Duration::from_secs(1), Box::pin(write(user))).await;
+    join_all(USERS.map(async |user| {
+        let result = timeout(Duration::from_secs(1), Box::pin(write(&node, user))).await;
         assert!(!matches!(result, Ok(Ok(()))), "the {user} has confirmed a write");
-    };
-    tokio::join!(check("entity"), check("mailbox"), check("map"), check("document"));
+    }))
+    .await;
     node.shutdown().await;
+}
+
+/// Makes one write as each user, and stops the node.
+pub(super) async fn write_each(node: Node) {
+    join_all(USERS.map(async |user| Box::pin(write(&node, user)).await.unwrap())).await;
+    node.shutdown().await;
+}
+
+async fn write(node: &Node, user: &str) -> anyhow::Result<()> {
+    let replicas = Replicas::new(node);
+    match user {
+        "entity" => node.client::<CounterClient>().by_key(NAME).add(1).await.map(drop)?,
+        "mailbox" => Mailboxes::new(node).send(Message::to(NAME, "hello")).await.map(drop)?,
+        "map" => replicas.map::<u32>(NAME).await?.set("other", &0).await.map(drop)?,
+        _ => {
+            let document = replicas.document(NAME).await?;
+            document.doc().get_or_insert_text("text").push(&mut document.doc().transact_mut(), "x");
+            document.saved().await?;
+        }
+    }
+    Ok(())
 }
 
 impl Confirmed {

@@ -1,0 +1,175 @@
+//! Keeps the owner in a store up to date: the mesh that it belongs to, and its generation.
+
+use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use qmesh_transport::CLOCK_SKEW;
+use tokio::time::{Instant, sleep};
+
+use super::{Owned, StoreGuard, StoreId, StoreRecord, owner::Owner};
+use crate::{durable::store::StoreError, time::wall_clock::unix_ms};
+
+/// How often a node checks that an open store still answers, and still belongs to its mesh.
+const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum attempts to record a store's owner while other nodes change it.
+const OWNER_SWAPS_MAX: usize = 8;
+/// A mesh counts as stopped if none of its nodes removes a claim on its store within this time.
+const STORE_CLAIM_WAIT: Duration = Duration::from_secs(6);
+/// A development mesh may take over a database until its CA has this age.
+const FRESH_AUTHORITY_AGE: Duration = Duration::from_hours(1);
+/// How often a node advances the generation of a store that it writes to.
+const GENERATION_INTERVAL: Duration = Duration::from_mins(1);
+
+const FOREIGN_STORE_ADVICE: &str = "give each mesh its own file, database or schema, or take the store over";
+
+#[expect(clippy::missing_errors_doc, reason = "an error is a refusal, or comes from the store or the record")]
+impl StoreGuard {
+    /// Refuses the store of another mesh, records this mesh in any other, and reports an older copy. Returns whether the
+    /// store records owners.
+    pub async fn check_owner(&self, current: &StoreRecord, store: &dyn Owned) -> Result<bool, StoreError> {
+        self.health.begin_check();
+        let result = Box::pin(self.record_owner(current, store)).await;
+        self.health.end_check(result.as_ref().err());
+        result
+    }
+
+    /// Repeats that check, which also follows a replacement of the root CA, and returns the first refusal.
+    pub async fn watch_owner(&self, current: &StoreRecord, store: &dyn Owned) -> StoreError {
+        let (mut has_failed, mut advanced_at) = (false, Instant::now());
+        while self.was_owned.load(Relaxed) {
+            sleep(OWNER_CHECK_INTERVAL).await;
+            let error = self.check_owner(current, store).await.err();
+            if let Some(refusal) = self.refusal.get() {
+                return refusal.clone();
+            }
+            if let Some(why) = error.as_ref().filter(|_| !has_failed) {
+                let service = &*self.service;
+                tracing::warn!(target: "qmesh::store", service, %why, "the node is not ready, as a store fails");
+            }
+            has_failed = error.is_some();
+            if !has_failed && advanced_at.elapsed() >= GENERATION_INTERVAL && self.health.take_has_written() {
+                self.advance(current.id, store).await;
+                advanced_at = Instant::now();
+            }
+        }
+        pending().await
+    }
+
+    /// Notes that the store changes, so that the node can tell it from the copies made so far. A failure is only logged,
+    /// since the next write leads to another attempt.
+    pub async fn advance(&self, id: StoreId, store: &dyn Owned) {
+        Box::pin(self.advance_if(id, store, false)).await;
+    }
+
+    /// Like [`advance`](Self::advance), after an import. That also ends the report of an older copy.
+    pub(in crate::durable) async fn advance_after_import(&self, id: StoreId, store: &dyn Owned) {
+        Box::pin(self.advance_if(id, store, true)).await;
+    }
+
+    async fn advance_if(&self, id: StoreId, store: &dyn Owned, accepts_older: bool) {
+        if !self.was_owned.load(Relaxed) {
+            return;
+        }
+        let advanced = self.next_generation(id, store, accepts_older).await;
+        let changed = || {
+            let record = self.record.lock().clone().filter(|it| it.id == id)?;
+            let generation = record.generation.max(advanced.clone().unwrap_or_default());
+            Some(StoreRecord { generation, is_empty: false, ..record })
+        };
+        if let Err(why) = self.change_record(changed).await.and(advanced) {
+            let service = &*self.service;
+            tracing::warn!(target: "qmesh::store", service, %why, "the generation of a store is not recorded");
+        }
+    }
+
+    /// Returns the store's new generation. An older copy keeps its own, so that it is still recognized after a restart.
+    async fn next_generation(
+        &self,
+        id: StoreId,
+        store: &dyn Owned,
+        accepts_older: bool,
+    ) -> Result<Option<u64>, StoreError> {
+        let (own, recorded) = (self.own_mesh(), self.generation_of(id));
+        let stored = store.swap("", "").await?.unwrap_or_default();
+        let parse = |text: &str| Owner::parse(text).filter(|it| it.is_same_mesh(&own));
+        let Some(mut owner) = parse(&stored).filter(|it| accepts_older || !it.is_older_than(recorded)) else {
+            return Ok(None);
+        };
+        // The first generation is the time, so it exceeds any that an earlier version has removed.
+        let before = owner.generation.unwrap_or_else(|| self.node.clock().now_ms());
+        owner.generation = Some(before.max(recorded.unwrap_or(0)).saturating_add(1));
+        // If another node has advanced it meanwhile, that serves as well.
+        let after = store.swap(&stored, &owner.to_string()).await?.as_deref().and_then(parse);
+        self.report_rollback(id, after.as_ref().is_some_and(|it| it.is_older_than(recorded)));
+        Ok(after.and_then(|it| it.generation))
+    }
+
+    async fn record_owner(&self, current: &StoreRecord, store: &dyn Owned) -> Result<bool, StoreError> {
+        let (id, own, is_first) = (current.id, self.own_mesh(), !self.was_owned.load(Relaxed));
+        if is_first {
+            self.load_record().await?;
+        }
+        let (recorded, is_accepted) = (self.generation_of(id), is_first && self.is_accepted(id));
+        let may_claim = is_first && !is_accepted && current.is_database() && self.has_fresh_mesh();
+        let (mut expected, mut new) = (String::new(), String::new());
+        // Why the node would have refused the store, if it has not.
+        let (mut objection, mut has_claimed, mut is_older) = (None, false, false);
+        for _ in 0..OWNER_SWAPS_MAX {
+            let Some(stored) = store.swap(&expected, &new).await? else { return Ok(false) };
+            new = match Owner::parse(&stored) {
+                Some(mut found) if found.is_same_mesh(&own) => {
+                    if is_accepted && found.is_older_than(recorded) {
+                        (found.generation, objection) = (recorded, Some("it is an older copy".to_owned()));
+                    }
+                    (is_older, found.claim) = (found.is_older_than(recorded), None);
+                    found.with_roots_of(&own).to_string()
+                }
+                Some(mut other)
+                    if may_claim && other.is_automatic && other.claim.is_none() && !has_claimed =>
+                {
+                    (other.claim, has_claimed) = (Some(self.node.random().next()), true);
+                    other.to_string()
+                }
+                Some(other) => {
+                    let why = format!("it belongs to another mesh, {}", other.describe());
+                    if may_claim && other.is_automatic && other.claim.is_some() {
+                        // The swap fails if the owner has removed the claim by then.
+                        sleep(STORE_CLAIM_WAIT).await;
+                    } else if !(is_accepted || (is_first && other.is_ephemeral)) {
+                        return Err(self.refuse(id, &why, FOREIGN_STORE_ADVICE));
+                    }
+                    objection = Some(why);
+                    own.to_string()
+                }
+                None => own.to_string(),
+            };
+            if new == stored {
+                objection.inspect(|why| self.warn_of_acceptance(id, why));
+                self.report_rollback(id, is_older);
+                self.was_owned.store(true, Relaxed);
+                return Ok(true);
+            }
+            expected = stored;
+        }
+        Err(StoreError::new("the store does not keep the mesh that the node records in it"))
+    }
+
+    fn report_rollback(&self, id: StoreId, is_older: bool) {
+        let was_older = self.health.set_rolled_back(is_older.then(|| id.to_string()));
+        if is_older && !was_older {
+            tracing::error!(
+                target: "qmesh::store", service = &*self.service, %id,
+                "the store is an older copy of the one that this node had, so confirmed writes may be lost"
+            );
+        }
+    }
+
+    fn own_mesh(&self) -> Owner {
+        Owner::of(&self.node.current_credentials(), self.node.state_store())
+    }
+
+    fn has_fresh_mesh(&self) -> bool {
+        let created_at = self.node.current_credentials().authority_begins_at() + CLOCK_SKEW;
+        self.node.state_store().has_automatic_mesh
+            && self.node.clock().now_ms() < unix_ms(created_at + FRESH_AUTHORITY_AGE)
+    }
+}
