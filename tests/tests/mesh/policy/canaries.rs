@@ -101,7 +101,13 @@ async fn slow_a_canary_that_callers_cannot_reach_is_not_promoted() {
     sleep(secs(30)).await;
     for from in [CALLER, NEW] {
         fleet.load(from, 8, 6000).await;
-        assert!(fleet.mesh.node(from).policy_status().await.canaries[0].percent < 11.0);
+    }
+    assert!(status(&fleet).await.percent < 11.0);
+    // On its own side of the partition, the canary has had all calls, which earns it nothing.
+    fleet.mesh.mend().await;
+    sleep(secs(3)).await;
+    for node in [CALLER, NEW] {
+        assert!(fleet.mesh.node(node).policy_status().await.canaries[0].percent < 11.0);
     }
 }
 
