@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::host::Host;
+use crate::host::{Host, ProcessOutput};
 
 /// Sends a message to each of six mailboxes through `north`. Returns how many that node stores.
 async fn send(host: &Host) -> usize {
@@ -60,29 +60,27 @@ async fn a_drain_moves_mailboxes_in_postgres() {
     mailboxes_and_subscribers_move(&["--postgres", &database.url()]).await;
 }
 
-#[tokio::test]
-async fn a_drain_is_refused_if_the_policy_would_block_the_handover() {
+/// Drains one of two mailbox nodes, under a policy that allows only these callers.
+async fn drain_if_only_allowed(callers: &str) -> ProcessOutput {
     let host = Host::new();
     let serve = async |name| host.start(&["mailbox", "serve", "--name", name]).await;
     let _nodes = (serve("north").await, serve("south").await);
     host.eventually(&["mailbox", "list", "--node", "north"], |reports| reports[1].is_object()).await;
-    std::fs::write(host.path().join("policy.toml"), "[[allow]]\ncallers = \"client/*\"\ncalls = \"*\"")
-        .unwrap();
+    let policy = format!("[[allow]]\ncallers = \"{callers}\"\ncalls = \"*\"");
+    std::fs::write(host.path().join("policy.toml"), policy).unwrap();
     host.json(&["policy", "apply", "policy.toml", "--node", "north"]).await;
-    let run = host.run(&["drain", "north", "--node", "north"]).await;
+    host.run(&["drain", "north", "--node", "north"]).await
+}
+
+#[tokio::test]
+async fn a_drain_is_refused_if_the_policy_would_block_the_handover() {
+    let run = drain_if_only_allowed("client/*").await;
     assert!(run.code == 1 && run.stderr.contains("mailbox.Mailbox/*"), "{run:?}");
 }
 
 #[tokio::test]
 async fn a_drain_needs_no_rule_for_its_client() {
-    let host = Host::new();
-    let serve = async |name| host.start(&["mailbox", "serve", "--name", name]).await;
-    let _nodes = (serve("north").await, serve("south").await);
-    host.eventually(&["mailbox", "list", "--node", "north"], |reports| reports[1].is_object()).await;
-    std::fs::write(host.path().join("policy.toml"), "[[allow]]\ncallers = \"node/*\"\ncalls = \"*\"")
-        .unwrap();
-    host.json(&["policy", "apply", "policy.toml", "--node", "north"]).await;
-    let run = host.run(&["drain", "north", "--node", "north"]).await;
+    let run = drain_if_only_allowed("node/*").await;
     assert!(run.code == 0 && run.stdout.contains("idle"), "{run:?}");
 }
 
