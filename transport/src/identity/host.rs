@@ -18,7 +18,7 @@ use crate::Address;
 
 /// The subdirectory of a data directory that holds the CA.
 const AUTHORITY: &str = "authority";
-/// An empty file beside a CA that nobody has asked for.
+/// An empty file that marks a CA which `Identity::dev` has created automatically.
 const AUTOMATIC_FILE: &str = "automatic";
 /// The files in the subdirectory of a node or client.
 const KEY_FILE: &str = "key.pem";
