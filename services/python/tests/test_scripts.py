@@ -6,12 +6,13 @@ import sys
 import pytest
 from support import PATIENCE_SECONDS, Site, line_of
 
-CALL = "import qmesh; qmesh.wait(qmesh.publish('a', '')); print('result', flush=True)"
-SERVE = """
-import asyncio, qmesh, shop
+# Unbuffered, `print` writes its line's end separately, and the node's log could come between.
+CALL = "import os, qmesh; qmesh.wait(qmesh.publish('a', '')); os.write(1, b'result\\n')"
+SERVE = r"""
+import asyncio, os, qmesh, shop
 async def main():
     async with qmesh.serve(shop.Prices()):
-        print('result', flush=True)
+        os.write(1, b'result\n')
         input()
 asyncio.run(main())
 """
