@@ -21,7 +21,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -99,21 +99,21 @@ def steps(page: Path) -> Iterator[str]:
         directive = None
 
 
-def run(page: Path, built: Path) -> bool:
+def run(name: str, recipe: Iterable[str], built: Path, repository: Path = ROOT) -> bool:
     began = time.monotonic()
     in_background = re.compile(r"[^&]&\s*(#[^\n]*)?$")
-    script = [f"{'__start' if in_background.search(step) else '__run'} {shlex.quote(step)}" for step in steps(page)]
+    script = [f"{'__start' if in_background.search(step) else '__run'} {shlex.quote(step)}" for step in recipe]
     if not script:
         return True
     with tempfile.TemporaryDirectory() as directory, tempfile.TemporaryFile("w+", errors="replace") as log:
         path = os.pathsep.join([str(built), str(Path(sys.executable).parent), os.environ["PATH"]])
-        environment = os.environ | {"PATH": path, "HOME": directory, "REPOSITORY": str(ROOT), "BUILT": str(built)}
+        environment = os.environ | {"PATH": path, "HOME": directory, "REPOSITORY": str(repository), "BUILT": str(built)}
         isolated = ["timeout", "--signal=KILL", str(PAGE_SECONDS), "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
         shell = ["bash", "-c", "\n".join([PRELUDE, *script, "__finish"])]
         code = subprocess.run([*isolated, *shell], cwd=directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log).returncode
         log.seek(0)
         ending = "" if code == 0 else f", failed with {code}:\n{log.read()[-6000:]}"
-    print(f"{page.relative_to(ROOT)}: {len(script)} commands in {time.monotonic() - began:.1f} s{ending}", flush=True)
+    print(f"{name}: {len(script)} commands in {time.monotonic() - began:.1f} s{ending}", flush=True)
     return code == 0
 
 
@@ -121,7 +121,7 @@ def main() -> None:
     built = Path(sys.argv[1]).resolve()
     pages = [Path(page).resolve() for page in sys.argv[2:]] or MANUAL
     with ThreadPoolExecutor(PAGES_AT_ONCE) as pool:
-        passed = list(pool.map(lambda page: run(page, built), pages))
+        passed = list(pool.map(lambda page: run(str(page.relative_to(ROOT)), steps(page), built), pages))
     if not all(passed):
         sys.exit(f"{passed.count(False)} pages have commands that fail")
 
