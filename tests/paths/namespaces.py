@@ -11,6 +11,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,8 @@ INSIDE = "--inside"
 PATIENCE = 60
 FOLDER = Path("/run/mesh")
 LOG_DIRECTORIES.append(FOLDER)
+# Runs a command in private namespaces. All their processes end with it, or with its parent.
+ISOLATED = ["setpriv", "--pdeathsig", "KILL", "unshare", "--net", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
 
 
 def wait(what: str, ready: Callable[[], object], patience: float = PATIENCE) -> float:
@@ -94,6 +97,14 @@ class Host:
     def log(self) -> str:
         return (FOLDER / f"{self.name}.log").read_text()
 
+    def process_ids(self) -> list[int]:
+        return [int(word) for word in run(f"ip netns pids {self.name}").split()]
+
+    def signal_all(self, number: int) -> None:
+        for process in self.process_ids():
+            with suppress(ProcessLookupError):
+                os.kill(process, number)
+
 
 def cut(one: Host, other: Host) -> None:
     """Drops the packets between two hosts, until `heal`."""
@@ -107,21 +118,25 @@ def heal() -> None:
     run("nft delete table ip cut")
 
 
+def prepare(qmesh: str) -> None:
+    """Sets up the namespaces of `ISOLATED`, from inside."""
+    os.environ["PATH"] = f"{Path(qmesh).resolve().parent}:{os.environ['PATH']}"
+    run("mount -t tmpfs tmpfs /run")
+    run("ip link set lo up")
+    FOLDER.mkdir()
+    os.chdir(FOLDER)
+
+
 def main(*scenarios: Callable[[], None], at_once: bool = False) -> None:
     """Runs the scenarios that the arguments name, or all of them. Those that mostly wait can run `at_once`."""
     named = {scenario.__name__: scenario for scenario in scenarios}
     if sys.argv[1] == INSIDE:
-        os.environ["PATH"] = f"{Path(sys.argv[2]).resolve().parent}:{os.environ['PATH']}"
-        run("mount -t tmpfs tmpfs /run")
-        run("ip link set lo up")
-        FOLDER.mkdir()
-        os.chdir(FOLDER)
+        prepare(sys.argv[2])
         named[sys.argv[3]]()
         return
-    unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
     running = {}
     for name in sys.argv[2:] or named:
-        command = ["setpriv", "--pdeathsig", "KILL", *unshare, sys.executable, sys.argv[0], INSIDE, sys.argv[1], name]
+        command = [*ISOLATED, sys.executable, sys.argv[0], INSIDE, sys.argv[1], name]
         for protocol in os.environ.get("GOSSIP_PROTOCOLS", "chitchat").split():
             running[f"{name} ({protocol})"] = subprocess.Popen(command, env={**os.environ, "QMESH_GOSSIP": protocol})
         if not at_once:

@@ -114,10 +114,6 @@ def sql(statement: str) -> list[list[str]]:
     return [row.split("|") for row in run(["psql", "-XAt", "-h", f"{FOLDER}/database", "-U", "mail", "-c", statement]).splitlines()]
 
 
-def process_ids(host: Host) -> list[int]:
-    return [int(word) for word in run(f"ip netns pids {host.name}").split()]
-
-
 def enter(host: str) -> None:
     """Moves the calling thread into the network of a host."""
     with open(f"/run/netns/{host}") as namespace:

@@ -1,13 +1,11 @@
 """Gray faults and partitions. Each afflicts one host for the duration of a block."""
 
-import os
 import re
 import signal
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager
 
 import links
-from cluster import process_ids
 from ledger import record
 from namespaces import FOLDER, Host, run
 
@@ -44,9 +42,9 @@ def slow_link(host: Host, peer: Host) -> Iterator[None]:
 
 @contextmanager
 def paused_host(host: Host, peer: Host) -> Iterator[None]:
-    signal_all(host, signal.SIGSTOP)
+    host.signal_all(signal.SIGSTOP)
     yield
-    signal_all(host, signal.SIGCONT)
+    host.signal_all(signal.SIGCONT)
 
 
 @contextmanager
@@ -69,12 +67,6 @@ def dropping(*matches: str) -> Iterator[None]:
     finally:
         record("dropped", "packets", sum(map(int, re.findall(r"packets (\d+)", run("nft list table ip fault")))))
         run("nft delete table ip fault")
-
-
-def signal_all(host: Host, number: int) -> None:
-    for process in process_ids(host):
-        with suppress(ProcessLookupError):
-            os.kill(process, number)
 
 
 # Their number is coprime to that of the hosts, so each fault comes to each host in turn.

@@ -6,7 +6,7 @@ import re
 from collections import Counter, defaultdict
 from pathlib import Path
 
-from cluster import RETENTION_MINUTES, Cluster, process_ids, sql
+from cluster import RETENTION_MINUTES, Cluster, sql
 from ledger import record
 from namespaces import FOLDER
 
@@ -16,7 +16,7 @@ Amounts = dict[str, Counter[str]]
 def sample(cluster: Cluster) -> None:
     amounts: Amounts = defaultdict(Counter)
     for host in cluster.hosts.values():
-        for process in process_ids(host):
+        for process in host.process_ids():
             with contextlib.suppress(OSError, KeyError):  # The process has ended.
                 measure(Path(f"/proc/{process}"), amounts)
         for file in (FOLDER / host.name).rglob("*"):
