@@ -2,11 +2,11 @@
 
 import type { Definition } from "./entity.js";
 import { Fault } from "./invocation.js";
-import { layoutOf } from "./layout.js";
+import { admits, layoutOf } from "./layout.js";
 import { at, type Path } from "./paths.js";
 import { type Output, type Reject, type Schema, validate } from "./schema.js";
 import { validateWhole } from "./stability.js";
-import { difference, droppedFields } from "./values.js";
+import { difference, droppedFields, partOf } from "./values.js";
 
 type Migration = (old: never) => unknown;
 
@@ -68,8 +68,26 @@ class Run {
     const restored = layout.restore(migrated);
     const state = await validateWhole(this.schema, restored, this.#reject);
     // A field that the schema lacks may be a forgotten rename, or a leftover of `...old` that is meant to go.
-    for (const path of droppedFields(restored, state)) this.#warn(path);
+    for (const path of droppedFields(restored, state)) {
+      const name = this.#forgottenName(path, stored, restored, state);
+      if (name !== undefined) throw this.#reject(at(path, `${DROPPED}; \`${name}\` has got no value`));
+      this.#warn(path);
+    }
     return state;
+  }
+
+  /** Returns a field beside the dropped one that could hold its value, unless the migration has filled such a field. */
+  #forgottenName(dropped: Path, stored: unknown, migrated: unknown, state: unknown): string | undefined {
+    const layout = layoutOf(this.schema);
+    const path = dropped.slice(0, -1);
+    const [before, returned, after] = [stored, migrated, state].map((whole) => path.reduce(partOf, whole));
+    const value = partOf(returned, dropped.at(-1)!);
+    const types = layout.typesAt(state, path);
+    const candidates = types
+      .flatMap(({ properties = {} }) => Object.keys(properties))
+      .filter((name) => partOf(before, name) === undefined && layout.partTypes(types, name).some((type) => admits(type, value)));
+    if (candidates.some((name) => partOf(returned, name) !== undefined)) return undefined;
+    return candidates.find((name) => difference(value, partOf(after, name)));
   }
 
   async #callUntyped(stored: unknown): Promise<unknown> {

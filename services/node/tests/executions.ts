@@ -32,6 +32,8 @@ export function execute<T extends WorkflowTypes>(workflow: Workflow<T>, run: Wor
   const offer = workflowOffer(workflow, run, {});
   const answers = new Map<number, (frame: any[]) => void>();
   const logs: string[] = [];
+  /** The steps so far, each with the operations that it follows. */
+  const steps: { name: string; after: number[] }[] = [];
   const session = {
     invocations: new Map(),
     drainOf: () => new AbortController(),
@@ -49,11 +51,18 @@ export function execute<T extends WorkflowTypes>(workflow: Workflow<T>, run: Wor
   }
 
   async function decide(event: unknown[], { isLive = true, isLong = false } = {}): Promise<any[][]> {
-    return (await invoke(DECIDE, event, isLive, isLong))[2].map(trimmed);
+    const commands: any[][] = (await invoke(DECIDE, event, isLive, isLong))[2];
+    let after = event[0] === "start" ? [] : [event[1] as number];
+    for (const [kind, name] of commands) {
+      if (kind === "after") after = name;
+      else if (kind === "step") steps.push({ name, after });
+    }
+    return commands.filter(([kind]) => kind !== "after").map(trimmed) as any[][];
   }
 
   return {
     logs,
+    steps,
     decide,
     start: (input: unknown = null, { patches = [] as string[], isLive = true, isLong = false } = {}) =>
       decide(["start", input, 1, patches], { isLive, isLong }),

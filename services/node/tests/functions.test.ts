@@ -299,3 +299,38 @@ test("mistakes in a workflow's declaration are reported before a node starts", a
   await assert.rejects(Any.run("a").signal("count", 1), { outcome: "notSent", message: /the signal count is invalid/ });
   await assert.rejects(Any.start("a", 1 as never), /has no schema for it/);
 });
+
+test("a step follows exactly the outcomes that its code has awaited, in any order of outcomes", async () => {
+  const run = async (flow: Flow) => {
+    const step = (name: string) => flow.step(name, ignore);
+    const chain = async (first: string, second: string) => {
+      await step(first);
+      return step(second);
+    };
+    const background = chain("x", "y");
+    await Promise.all([chain("a", "b"), 1, Promise.allSettled([step("c"), step("d")]).then(() => step("e"))]);
+    await step("f");
+    function* lazily() {
+      yield step("g");
+      yield chain("h", "i");
+    }
+    await Promise.all(lazily());
+    await step("j");
+    await background;
+    await step("k");
+  };
+  const expected = { x: "", y: "x", a: "", b: "a", c: "", d: "", e: "cd", f: "abcde", g: "abcdef", h: "abcdef", i: "abcdefh", j: "abcdefghi", k: "abcdefghijxy" };
+  const property = fc.asyncProperty(fc.array(fc.nat(), { minLength: 13, maxLength: 13 }), async (choices) => {
+    const { start, done, steps } = execute(Any, run);
+    await start();
+    const ended = new Set<number>();
+    for (const choice of choices) {
+      const open = [...steps.keys()].filter((number) => !ended.has(number));
+      ended.add(open[choice % open.length]);
+      await done(open[choice % open.length]);
+    }
+    const pastOf = (number: number): string[] => steps[number].after.flatMap((earlier) => [steps[earlier].name, ...pastOf(earlier)]);
+    assert.deepEqual(Object.fromEntries(steps.map(({ name }, number) => [name, [...new Set(pastOf(number))].sort().join("")])), expected);
+  });
+  await fc.assert(property, { seed: 1, numRuns: 100 });
+});

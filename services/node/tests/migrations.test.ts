@@ -59,9 +59,21 @@ test("an asynchronous migration is awaited", async () => {
 test("a migration may drop a field by spreading, with one warning", async (t) => {
   const warn = t.mock.method(console, "warn", () => {});
   const Before = z.object({ rows: z.array(z.object({ taken: z.int32() })).default([]) });
-  const Now = z.object({ rows: z.array(z.object({ reserved: z.int32().default(0) })).default([]) });
+  const Now = z.object({ rows: z.array(z.object({ note: z.string().default("") })).default([]) });
   const { turn } = await migrated(Before, { rows: [{ taken: 3 }, { taken: 4 }] }, Now, (old) => ({ ...old }));
-  assert.deepEqual(await turn(), { rows: [{ reserved: 0 }, { reserved: 0 }] });
+  assert.deepEqual(await turn(), { rows: [{ note: "" }, { note: "" }] });
   assert.equal(warn.mock.callCount(), 1);
   assert.match(warn.mock.calls[0].arguments[0], /version 1 drops a value: rows\[0\].taken: .*new name/);
+});
+
+test("a plain migration with a forgotten rename fails", async () => {
+  const rows = (row: z.ZodRawShape) => z.object({ rows: z.array(z.object(row)).default([]) });
+  const [Before, stored] = [rows({ taken: z.int32() }), { rows: [{ taken: 3 }] }];
+  for (const reserved of [z.int32().default(0), z.int32().optional(), z.int64().nullable().default(null)]) {
+    const { turn } = await migrated(Before, stored, rows({ reserved }), (old) => ({ ...old }));
+    await assert.rejects(turn(), { outcome: "notExecuted", message: /rows\[0\].taken: .*reserved/ });
+  }
+  const renames = (old: any) => ({ rows: old.rows.map((row: any) => ({ ...row, reserved: row.taken })) });
+  const Now = rows({ reserved: z.int32().default(0), sold: z.int32().default(0) });
+  assert.deepEqual(await (await migrated(Before, stored, Now, renames)).turn(), { rows: [{ reserved: 3, sold: 0 }] });
 });

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { once } from "node:events";
 import { after, mock, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
 
 import { client, contract, Entity, find, type FunctionOf, hasErrorData, type OperationError, PermanentError } from "@qmesh/node";
 import { type Run, serve, StatusError, workflow } from "@qmesh/node";
@@ -263,4 +264,35 @@ test("a schedule starts runs with its input", async () => {
   await served.close();
   assert.match(id, /^often\//);
   assert.equal(days, 7n);
+});
+
+test("after a restore, overlapping steps keep their ids", async () => {
+  const Payroll = workflow("test.Payroll", { signals: { ada: z.int32(), bob: z.int32() } });
+  const ids: Record<string, Set<string>> = { ada: new Set(), bob: new Set(), report: new Set() };
+  await serve(Payroll, async (flow) => {
+    const effect = (name: string, what: string) => flow.step(name, ({ id }) => void ids[what].add(id));
+    const pay = async (payee: "ada" | "bob") => {
+      await Promise.all([flow.signal(payee), flow.step("look up", () => 0, { arguments: "the same for all" })]);
+      await effect("pay", payee);
+    };
+    await Promise.all([pay("ada"), pay("bob")]);
+    await effect("report", "report");
+  });
+  const run = await Payroll.start("p");
+  await reaches(run, "waiting");
+  await qmesh(node.dataDir, "backup", "payroll", "test.Payroll");
+  async function payFromTheBackup(first: "ada" | "bob", second: "ada" | "bob", bobsCents: number) {
+    await qmesh(node.dataDir, "restore", "payroll", "--replace");
+    for (const payee of [first, second]) {
+      await run.signal(payee, payee === "bob" ? bobsCents : 1);
+      await sleep(200);
+    }
+    await run.result();
+    return Object.values(ids).map((each) => each.size);
+  }
+  await payFromTheBackup("ada", "bob", 1);
+  assert.deepEqual(await payFromTheBackup("bob", "ada", 1), [1, 1, 1]);
+  assert.notDeepEqual(ids.ada, ids.bob);
+  // Another value is another effect, but only for the steps that follow it.
+  assert.deepEqual(await payFromTheBackup("bob", "ada", 2), [1, 2, 2]);
 });

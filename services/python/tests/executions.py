@@ -10,7 +10,7 @@ from qmesh._workflows import definition_of
 
 
 class Driver:
-    """Sends events, and returns commands as plain data without the nils at their ends."""
+    """Sends events, and returns commands as plain data without the nils at their ends. It leaves out `after`."""
 
     def __init__(self, workflow: qmesh.Workflow[Any, Any]) -> None:
         self.execution = Execution(definition_of(workflow), "run")
@@ -18,7 +18,8 @@ class Driver:
     def send(self, *event: object, is_live: bool = True, is_long: bool = False) -> list[list[Any]]:
         sent = _events.decode_decide(msgspec.msgpack.encode([0, event, is_live, is_long]))
         commands = self.execution.decide(sent.event, is_live=is_live, is_long=is_long)
-        return [_trimmed(command) for command in msgspec.msgpack.decode(msgspec.msgpack.encode(commands))]
+        decoded = msgspec.msgpack.decode(msgspec.msgpack.encode(commands))
+        return [_trimmed(command) for command in decoded if command[0] != "after"]
 
     def start(self, input: object = None, *patches: str, is_live: bool = True) -> list[list[Any]]:
         return self.send("start", input, 1, patches, is_live=is_live)

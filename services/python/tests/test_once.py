@@ -42,6 +42,7 @@ async def test_each_kind_of_call_in_a_consumer_has_the_scope_of_its_mailbox(
             )
         # The node's other calls share the key, as they did before it had a scope.
         assert await qmesh.client(Counter, key="a", idempotency_key="m").add() == 1
+        assert await qmesh.Map("visits", int, idempotency_key="m").add("a") == 1
 
 
 async def test_a_redelivery_on_another_node_books_once(qmesh_node: TemporaryNode, site: Site) -> None:

@@ -6,10 +6,12 @@ import os
 import signal
 import threading
 import time
+from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -311,3 +313,33 @@ def test_a_run_survives_a_kill_and_repeats_only_its_running_step(
     (site.directory / "release").touch()
     assert qmesh.wait(run.result(timeout=30)) == ["first", "second"]
     assert line_of(worker) == "second"
+
+
+async def test_after_a_restore_overlapping_steps_keep_their_ids(node: TemporaryNode, tmp_path: Path) -> None:
+    ids: defaultdict[str, set[str]] = defaultdict(set)
+
+    @qmesh.workflow("test.Payroll")
+    async def payroll(flow: qmesh.Flow) -> None:
+        async def effect(name: str, what: str) -> None:
+            await flow.step(name, lambda: ids[what].add(qmesh.attempt().id))
+
+        async def pay(payee: str) -> None:
+            await asyncio.gather(flow.signal(payee), flow.step("look up", len, "the same for all"))
+            await effect("pay", payee)
+
+        await asyncio.gather(pay("ada"), pay("bob"))
+        await effect("report", "report")
+
+    async with qmesh.serve(payroll):
+        run = await payroll.start("p", None)
+        await reach(run, "waiting")
+        backup = str(tmp_path / "backup")
+        await asyncio.to_thread(command, node.data_dir, "backup", backup, "test.Payroll")
+        for payees in (["ada", "bob"], ["bob", "ada"]):
+            await asyncio.to_thread(command, node.data_dir, "restore", backup, "--replace")
+            await run.signal(payees[0])
+            await asyncio.sleep(0.2)
+            await run.signal(payees[1])
+            await run.result(timeout=20)
+    assert [len(each) for each in ids.values()] == [1, 1, 1]
+    assert len(set.union(*ids.values())) == 3

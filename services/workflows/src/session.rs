@@ -106,6 +106,7 @@ pub enum Command {
     Begin(String, Work),
     UndoStep(String),
     Undo(String, Arc<dyn RemoteCall>),
+    After { outcomes: Vec<usize>, task: u64 },
     Cancel(usize),
     Patch(String),
     Progress(Value),

@@ -64,6 +64,10 @@ impl Parser<'_> {
         Ok(match &*kind {
             "undo_step" => Command::UndoStep(command.read()?),
             "undo" => Command::Undo(command.read()?, (self.call)(OutboxCall::parse(&mut command)?)),
+            "after" => Command::After {
+                outcomes: command.read::<Vec<_>>()?.into_iter().map(index).collect(),
+                task: command.read::<Option<Number>>()?.map_or(0, |Number(task)| task),
+            },
             "cancel" => Command::Cancel(index(command.read()?)),
             "patch" => Command::Patch(command.read()?),
             "progress" => {

@@ -8,6 +8,7 @@ import { setImmediate } from "node:timers";
 import { messageOf } from "../errors.js";
 import { type Frame, REPLY } from "../protocol.js";
 import { scopes } from "../scope.js";
+import { trackPromises } from "./causality.js";
 import type { Execution } from "./execution.js";
 import { watchPromises } from "./rejections.js";
 
@@ -26,14 +27,14 @@ export function decide(decision: Decision): void {
   waiting.push(decision);
   if (waiting.length > 1) return;
   const batch = waiting;
-  let stopWatching: () => void;
+  let hooks: (() => void)[];
   setImmediate(() => {
     waiting = [];
-    stopWatching = watchPromises();
+    hooks = [watchPromises(), trackPromises()];
     for (const next of batch) scopes.run(next.execution, () => next.execution.receive(next));
   });
   setImmediate(() => {
-    stopWatching();
+    for (const stop of hooks) stop();
     for (const next of batch) answer(next);
   });
 }

@@ -6,6 +6,7 @@ import type { Frame } from "../protocol.js";
 import { Scope, scopes } from "../scope.js";
 import type { Session } from "../session.js";
 import type { Step } from "./attempt.js";
+import { currentPast, Past, runAfter } from "./causality.js";
 import type { Decision } from "./decisions.js";
 import { isDeclared } from "./errors.js";
 import { withPlace } from "./places.js";
@@ -34,6 +35,11 @@ export class Execution extends Scope {
   /** The steps that may get an attempt. */
   readonly steps = new Map<number, Step>();
   #commands: unknown[][] = [];
+  readonly #beginning = new Past();
+  /** What the node takes the next operation to follow. */
+  #after = this.#beginning;
+  /** What each operation follows. */
+  readonly #pasts: Past[] = [];
   #rejections: Rejection[] = [];
   /** After `failed`, other tasks may still register compensations. After `over`, no command counts. */
   #state: "running" | "failed" | "over" = "running";
@@ -55,13 +61,14 @@ export class Execution extends Scope {
     this.isLive = isLive;
     this.isLong = isLong;
     if (this.#state === "over") return;
-    if (event[0] === "start") return this.start(this, event);
+    if (event[0] === "start") return runAfter(this.#beginning, () => this.start(this, event));
     const number = Number(event[1]);
     const operation = this.open.get(number);
     if (!operation) return this.block(new Error(`the node has sent an event for operation ${number}, which is not open`));
     this.open.delete(number);
     this.steps.delete(number);
-    operation.receive(event);
+    this.#after = new Past(this.#pasts[number], [], number);
+    runAfter(this.#after, () => operation.receive(event));
   }
 
   /** Ends a decision. */
@@ -91,8 +98,15 @@ export class Execution extends Scope {
 
   /** Issues a command that has a number. Returns that, unless the command does not count. */
   issueNumbered(command: unknown[]): number | undefined {
+    const past = currentPast();
+    if (past?.isOf(this.#beginning) && past !== this.#after) {
+      this.#after = past;
+      this.issue(["after", past.latest()]);
+    }
     this.issue(command);
-    return this.#state === "over" || this.id === 0 ? undefined : this.count++;
+    if (this.#state === "over" || this.id === 0) return undefined;
+    this.#pasts.push(this.#after);
+    return this.count++;
   }
 
   /** Issues `return`, `restart` or `fail`. Only the first of them counts. */

@@ -7,6 +7,7 @@
 import { promiseHooks } from "node:v8";
 
 import { scopes } from "../scope.js";
+import { trackNewPromise } from "./causality.js";
 import { Execution } from "./execution.js";
 
 /** The promises that the function has awaited or chained. */
@@ -20,6 +21,7 @@ export function watchPromises(): () => void {
 
 function onPromise(promise: Promise<unknown>, parent: Promise<unknown> | undefined): void {
   if (isAddingHandler) return;
+  trackNewPromise(promise, parent);
   const execution = scopes.getStore();
   // The `then` of a subclass would run its constructor.
   if (!(execution instanceof Execution) || promise.constructor !== Promise) return;

@@ -46,10 +46,11 @@ _WOKEN = (
 
 
 class _Operation:
-    __slots__ = ("ending", "waiter")
+    __slots__ = ("ending", "task_path", "waiter")
     waiter: FlowFuture
 
-    def __init__(self) -> None:
+    def __init__(self, task_path: int) -> None:
+        self.task_path = task_path
         self.ending: _events.Ending | None = None
 
 
@@ -64,6 +65,8 @@ class Execution:
         self._open: dict[int, _Operation] = {}
         self._count = 0
         self._commands: list[Command] = []
+        #: The outcomes and the task that the node takes the next operation to follow.
+        self._after: tuple[tuple[int, ...], int] = ((), 0)
         self._recorded_patches: frozenset[str] = frozenset()
         #: Whether the function has taken or declined each name.
         self._patches: dict[str, bool] = {}
@@ -85,6 +88,7 @@ class Execution:
         else:
             operation = self._open.pop(event.operation)
             self.steps.pop(event.operation, None)
+            self._after = ((event.operation,), operation.task_path)
             operation.ending = event
             operation.waiter.set_result(None)
         self.loop.run_until_idle()
@@ -119,7 +123,12 @@ class Execution:
 
     def register(self, command: Command, step: Step | None) -> int:
         """Issues a command that has a number."""
-        self.issue(command)
+        self._check_caller()
+        task = asyncio.current_task()
+        if isinstance(task, FlowTask) and self._after != (task.after, task.path):
+            self._after = (task.after, task.path)
+            self._commands.append(("after", *self._after))
+        self._commands.append(command)
         number = self._count
         self._count += 1
         if step is not None:
@@ -136,7 +145,7 @@ class Execution:
         if task.take_cancellation():
             raise asyncio.CancelledError
         number = self.register(command, step)
-        operation = self._open[number] = _Operation()
+        operation = self._open[number] = _Operation(task.path)
         cancellation: asyncio.CancelledError | None = None
         while operation.ending is None:
             operation.waiter = FlowFuture(self.loop)
@@ -150,6 +159,7 @@ class Execution:
                     if step is not None:
                         step.cancel()
                 cancellation = error
+        task.after = (number,)
         if not isinstance(operation.ending, _events.Done):
             raise cancellation or _error_of(operation.ending)
         if cancellation is not None:

@@ -14,6 +14,10 @@ CALLBACKS_MAX = 200_000
 #: How often `close` cancels a task that catches its cancellation.
 CANCELLATIONS_MAX = 100
 
+#: The hashes of tasks are polynomials of their ordinals, modulo a prime that every language's numbers hold.
+_PATH_BASE = 1_000_003
+_PATH_MODULUS = 2**53 - 111
+
 _TIMERS = (
     "a workflow has no timers such as asyncio.sleep, timeout and wait_for; "
     "use flow.sleep, flow.signal(…, within=…), or a step with a timeout"
@@ -49,6 +53,15 @@ class FlowTask(asyncio.Task[Any]):
         self._is_deferring = False
         #: The tasks whose cancellation has reached this one, because they await it.
         self._cancelled_waiters: list[FlowTask] = []
+        self._children = itertools.count(1)
+        creator = asyncio.current_task(loop)
+        #: The operation whose outcome it or its creator has got last.
+        self.after: tuple[int, ...] = ()
+        #: Identifies it by its place in the tree of tasks, which does not depend on the order of outcomes.
+        self.path: int = self._number
+        if isinstance(creator, FlowTask):
+            self.after = creator.after
+            self.path = (creator.path * _PATH_BASE + next(creator._children)) % _PATH_MODULUS
         super().__init__(coroutine, loop=loop, **options)
         self._log_destroy_pending = False
         # The tasks of all executions have the same few hashes, which would make asyncio's set of tasks slow.

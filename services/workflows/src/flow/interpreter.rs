@@ -3,6 +3,7 @@
 //! All operations lie in the root branch. Each records how many outcomes the function had seen when it began, and its
 //! outcome records its place among those. A replay sends the outcomes in that order, and polls no open operation.
 
+mod causality;
 mod operations;
 
 use std::{
@@ -14,11 +15,11 @@ use std::{
 use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use serde_json::Value;
 
-use self::operations::{Origin, Reader};
+use self::{causality::Causality, operations::Reader};
 use super::Flow;
 use crate::{
     execution::Inner,
-    fingerprint::{self, mix},
+    fingerprint,
     journal::{Entry, FAILURE_MARK, Kind, Outcome},
     operation::{Operation, Scope},
     session::{Command, Ending, Event, Interruption, Position, RemoteFunction, Session},
@@ -40,17 +41,22 @@ struct Interpreter<'a> {
     /// Those that had an outcome when they began, by its order, and the others.
     recorded: BTreeSet<(u32, usize)>,
     running: FuturesUnordered<BoxFuture<'a, usize>>,
-    /// What the current commands react to.
     origin: Origin,
-    /// The sum of the lineages of all outcomes so far, which does not depend on their order.
-    joined: u64,
+    causality: Causality,
     result: Option<Result<Value, Stop>>,
+}
+
+/// The event that the current commands react to.
+#[derive(Default)]
+struct Origin {
+    /// How many outcomes the function has seen.
+    seen: u32,
+    cancellations: usize,
 }
 
 struct Awaited {
     index: usize,
     scope: Scope,
-    lineage: u64,
     /// How many operations have led to it, in a row, that were cancelled without the function's wish.
     cancellations: usize,
     reader: Reader,
@@ -79,8 +85,8 @@ pub(crate) async fn run(flow: &Flow, function: &dyn RemoteFunction, input: &Valu
         awaited: BTreeMap::new(),
         recorded: BTreeSet::new(),
         running: FuturesUnordered::new(),
-        origin: Origin::new(0, lineage, 0),
-        joined: lineage,
+        origin: Origin::default(),
+        causality: Causality::new(lineage),
         result: None,
     };
     let patches = patches(&execution.inner.lock());
@@ -158,6 +164,12 @@ impl Interpreter<'_> {
             Command::Begin(name, work) => self.begin(&name, work).await,
             Command::UndoStep(name) => self.add_undo_step(&name).await,
             Command::Undo(name, call) => self.add_undo(&name, &*call).await,
+            Command::After { outcomes, task } => {
+                if let Err(index) = self.causality.follow(outcomes, task) {
+                    let why = format!("the command `after` names operation {index}, which has no outcome");
+                    self.flow.execution.block(why).await
+                }
+            }
             Command::Cancel(index) => self.cancel(index),
             Command::Patch(name) => {
                 let kind = if name.starts_with(LONG_PREFIX) { Kind::Mark } else { Kind::Patch };
@@ -210,7 +222,7 @@ impl Interpreter<'_> {
     /// Records the order of an outcome, and makes it the origin of the next commands.
     async fn deliver(&mut self, number: usize) -> Event {
         let operation = Operation { execution: &self.flow.execution, number };
-        let Awaited { index, lineage, cancellations, reader, .. } =
+        let Awaited { index, cancellations, reader, .. } =
             self.awaited.remove(&number).expect("each operation ends once");
         let ending = reader.read(operation).await;
         let order = self.flow.execution.inner.lock().history.journal.deliver(number);
@@ -224,14 +236,12 @@ impl Interpreter<'_> {
                 };
                 (*kind, outcome.and_then(Outcome::error).is_some(), cancellations)
             });
-        let lineage = match &ending {
-            Ending::Value(value) if kind != Kind::Child => mix(lineage, fingerprint::of_remote(value)),
-            _ => mix(lineage, has_failed.into()),
+        let outcome = match &ending {
+            Ending::Value(value) if kind != Kind::Child => fingerprint::of_remote(value),
+            _ => has_failed.into(),
         };
-        self.joined = self.joined.wrapping_add(lineage);
-        // Where all tasks meet, it must not matter which came last.
-        let lineage = if self.awaited.is_empty() { self.joined } else { lineage };
-        self.origin = Origin::new(order.saturating_add(1), lineage, cancellations);
+        self.causality.end(index, outcome);
+        self.origin = Origin { seen: order.saturating_add(1), cancellations };
         Event::Ended(index, ending)
     }
 

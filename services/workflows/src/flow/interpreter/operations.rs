@@ -1,16 +1,15 @@
 //! Turns the commands that begin operations into entries and work, and their outcomes into events.
 
-use std::{collections::BTreeMap, future::pending, sync::Arc};
+use std::{future::pending, sync::Arc};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use qmesh::durable::StoredCall;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Awaited, Interpreter};
 use crate::{
     attempts::Body,
     execution::Execution,
-    fingerprint::{self, mix},
+    fingerprint,
     flow::{Flow, state::CANCELLED_OPERATIONS_MAX},
     journal::{Entry, Kind, Outcome},
     operation::{Operation, Scope},
@@ -19,37 +18,11 @@ use crate::{
     value::{self, Fits, JsonType, VALUE_BYTES_MAX},
 };
 
-/// The event that commands react to.
-pub(super) struct Origin {
-    /// How many outcomes the function has seen.
-    seen: u32,
-    lineage: u64,
-    cancellations: usize,
-    /// How many operations of each name have begun since, by the hash of that name.
-    begun: BTreeMap<u64, u64>,
-}
-
 /// How the value of an outcome reaches the function.
 pub(super) enum Reader {
     AsStored,
     Json(Arc<dyn JsonType>),
     Response(Arc<dyn RemoteCall>),
-}
-
-impl Origin {
-    pub(super) const fn new(seen: u32, lineage: u64, cancellations: usize) -> Self {
-        Self { seen, lineage, cancellations, begun: BTreeMap::new() }
-    }
-
-    /// The [lineage](crate::ids) of an operation that begins now.
-    fn lineage_of(&mut self, entry: &Entry) -> u64 {
-        let name = xxh3_64(entry.name.as_bytes());
-        if entry.arguments_hash() != 0 {
-            return mix(name, entry.arguments_hash());
-        }
-        let ordinal = self.begun.entry(name).and_modify(|count| *count += 1).or_default();
-        mix(mix(self.lineage, name), *ordinal)
-    }
 }
 
 impl<'a> Interpreter<'a> {
@@ -65,11 +38,12 @@ impl<'a> Interpreter<'a> {
     pub(super) async fn begin(&mut self, name: &str, work: Work) {
         // The function may be in a loop that ignores its cancellation.
         if self.origin.cancellations >= CANCELLED_OPERATIONS_MAX {
+            self.causality.skip();
             return self.numbers.push(None);
         }
         let (flow, index) = (self.flow, self.numbers.len());
         let entry = entry_of(flow, name, &work).await;
-        let (lineage, until) = (self.origin.lineage_of(&entry), entry.until);
+        let (lineage, until) = (self.causality.begin(&entry), entry.until);
         let operation = self.enter(entry, lineage).await;
         let number = operation.number;
         self.numbers.push(Some(number));
@@ -91,12 +65,12 @@ impl<'a> Interpreter<'a> {
             self.running.push(operation.run(work).map(move |_| number).boxed());
         }
         let cancellations = self.origin.cancellations;
-        self.awaited.insert(number, Awaited { index, scope, lineage, cancellations, reader });
+        self.awaited.insert(number, Awaited { index, scope, cancellations, reader });
     }
 
     pub(super) async fn add_undo_step(&mut self, name: &str) {
         let (entry, index) = (Entry::new(Kind::Undo, name), self.numbers.len());
-        let lineage = self.origin.lineage_of(&entry);
+        let lineage = self.causality.begin(&entry);
         let number = self.enter(entry, lineage).await.number;
         self.numbers.push(Some(number));
         self.flow.keep_undo_step(number, self.body(index, number));
