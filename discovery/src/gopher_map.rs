@@ -250,6 +250,12 @@ impl GopherMap {
             .is_some_and(|text| crate::record::predates_signed_rendezvous(&text))
     }
 
+    /// Whether the newest record of another node shows that it places keys without the shares of a split.
+    #[must_use]
+    pub fn predates_split_keys(&self, id: NodeId) -> bool {
+        self.node.membership.signed_record(id).is_some_and(|text| crate::record::predates_split_keys(&text))
+    }
+
     /// Removes nodes from the directory if their certificates have been revoked since verification. Call it
     /// when the [`Revocations`](qmesh_transport::Revocations) of this node's credentials have changed. Later
     /// records with such a certificate are ignored.

@@ -12,7 +12,8 @@ pub use self::sealed::RecordTooLarge;
 #[cfg(feature = "chitchat")]
 pub(crate) use self::sealed::answers_roll_calls;
 pub(crate) use self::sealed::{
-    Order, RecordError, Sealed, is_revoked, open, predates_signed_rendezvous, predates_succession, signer,
+    Order, RecordError, Sealed, is_revoked, open, predates_signed_rendezvous, predates_split_keys,
+    predates_succession, signer,
 };
 
 /// Maximum size of a signed record in bytes, including the signature and the certificate chain.

@@ -7,6 +7,7 @@
 //! it never delays calls.
 
 mod answers;
+mod deletes;
 mod findings;
 mod guard;
 mod history;
@@ -60,6 +61,7 @@ const TOKEN_BYTES_MIN: usize = 16;
 pub struct Console {
     address: SocketAddr,
     token: Option<Token>,
+    allows_deletes: bool,
 }
 
 /// A running console. It stops when this handle is dropped or its node stops.
@@ -102,7 +104,7 @@ struct Token(Arc<str>);
 impl Console {
     /// Creates a console for the given address. Port 0 selects an ephemeral port.
     pub const fn at(address: SocketAddr) -> Self {
-        Self { address, token: None }
+        Self { address, token: None, allows_deletes: false }
     }
 
     /// Sets the token that every API request must carry: at least 16 letters, digits or symbols. The user
@@ -110,6 +112,12 @@ impl Console {
     /// send. The token is sent only in the `Authorization` header.
     pub fn token(mut self, token: &str) -> Self {
         self.token = Some(Token(token.into()));
+        self
+    }
+
+    /// Lets a console without a token delete stored entities, reminders and outbox calls. One with a token always may.
+    pub const fn allow_deletes(mut self) -> Self {
+        self.allows_deletes = true;
         self
     }
 
@@ -123,7 +131,8 @@ impl Console {
     /// If called outside the node's tokio runtime.
     pub fn serve(self, node: &Node) -> Result<OpenConsole, ConsoleError> {
         self.check()?;
-        let Self { address, token } = self;
+        let Self { address, token, allows_deletes } = self;
+        let allows_deletes = allows_deletes || token.is_some();
         let bind_error = |source| ConsoleError::Bind { address, source };
         let listener = TcpListener::bind(address).map_err(bind_error)?;
         listener.set_nonblocking(true).map_err(bind_error)?;
@@ -140,6 +149,7 @@ impl Console {
             node,
             node_executor: Executor::current(),
             guard,
+            allows_deletes,
             connections: limiters.get(Limit::ConsoleConnections),
             api_slots: Slots::patient(limiters.get(Limit::ConsoleRequests)),
             rates: Rates::default(),

@@ -71,6 +71,8 @@ mod scanner;
 mod scrub;
 mod server;
 mod service;
+mod shards;
+mod shared_keys;
 mod store;
 mod store_change;
 mod stored_reply;
@@ -104,7 +106,10 @@ pub use self::{
     guard::{Owned, StoreGuard, StoreId, StoreRecord},
     record::DUE_NOW,
 };
-pub use crate::client::{Storable, StoredCall, StoredResponse};
+pub use crate::{
+    client::{Storable, StoredCall, StoredResponse},
+    service::shard_of,
+};
 
 /// Waits until the earlier turns of the entity whose handler calls this are stored, and returns at once elsewhere.
 ///

@@ -165,7 +165,7 @@ fn keys() -> Vec<Vector> {
     let yielded = Yielded { is_clear: true, epoch: 301 };
     let id: [u8; 16] = golden::vector("transport", "node_id").try_into().unwrap();
     let steps = key::steps("ada", NodeId::from_bytes(id));
-    let candidate = |(first, weight)| Candidate { node: NodeId::from_bytes([first; 16]), weight };
+    let candidate = |(first, weight)| Candidate::new(NodeId::from_bytes([first; 16]), weight);
     let all = [(1, 1), (2, 2), (3, 5)].map(candidate);
     let owner = |key: u8| key::owner(&format!("key-{key}"), all).unwrap().as_bytes()[0];
     let question = KeyQuestion { to: vec![1; 16], path: Vec::new(), body: Some(KeyQuestionBody::Waiters(7)) };

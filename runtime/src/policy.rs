@@ -16,6 +16,7 @@ pub(crate) mod in_force;
 mod limiter;
 pub(crate) mod model;
 pub(crate) mod review;
+pub(crate) mod saved;
 pub(crate) mod signed;
 pub(crate) mod state;
 pub(crate) mod versions;
@@ -26,6 +27,7 @@ pub use self::{
     change::{Change, ChangeError, ChangeRequest, RolloutAction, Signer},
     model::Policy,
     review::Remark,
+    saved::SavedPolicy,
 };
 pub use crate::report::policy::{
     CanaryFigures, CanarySample, CanaryState, CanaryStatus, ChangeRecord, ConflictingFile, Drained,

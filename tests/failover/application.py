@@ -75,8 +75,8 @@ class Application:
         self.host.run("qmesh state pause --all")
         self.host.run("qmesh backup move")
         self.stop()
-        self.forget_stores()
         self.start(url, "--await-restore")
+        self.host.run("qmesh mailbox forget post")
         self.host.run("qmesh restore move --replace")
 
     def forget_stores(self) -> None:

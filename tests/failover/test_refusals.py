@@ -102,3 +102,22 @@ def test_a_role_without_create_can_use_the_documented_tables() -> None:
         server.sql(f"CREATE DATABASE {database}")
         server.sql(f"{tables}; GRANT SELECT, INSERT, UPDATE, DELETE ON qmesh_terms TO mail; {block('shards.md', 'CREATE TABLE')}", database)
     use(Application(), url(server, shards=2))
+
+
+def test_nodes_that_start_together_create_the_shards_once() -> None:
+    server, application = Server(1).create(), Application()
+    for attempt in range(4):
+        server.add(*(f"new{attempt}_{shard}" for shard in range(3)))
+        application.start(url(server, database=f"new{attempt}_{{shard}}", shards=3), names=("post-1", "post-2", "post-3"))
+        application.kill_all()
+        application.forget_stores()
+
+
+def test_a_refused_import_leaves_the_service_running() -> None:
+    application = Application()
+    use(application, url(Server(1).create("shop_0", "shop_1"), shards=2))
+    application.host.run("qmesh state export bank.Account accounts.jsonl")
+    # The invalid line arrives while the import has paused the service.
+    command = "(head -n 1 accounts.jsonl; sleep 3; echo cut) | qmesh state import bank.Account - --replace"
+    assert application.spawn("import", "sh", "-c", command).wait() == 2, application.log("import")
+    wait("the service resumes", lambda: application.attempt(f"call bank.Account/statement --by-key {KEYS[0]}").returncode == 0, 10)

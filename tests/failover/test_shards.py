@@ -1,6 +1,7 @@
 """What covers all shards, and what goes on without one."""
 
 import json
+import re
 import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -29,15 +30,12 @@ def fill(application: Application) -> None:
         application.host.run(f"qmesh map set {name} greeting 1")
 
 
-def console_keys(application: Application) -> Any:
-    """The keys on the console's page of the accounts, or else its failure."""
+def console_page(application: Application) -> Any:
+    """The view that the console shows for the accounts."""
     call = {"node": BANKS[0], "service": "state.bank.Account", "method": "inspect", "arguments": {"request": {"path": [], "search": "", "after": {}}}}
     query = json.dumps({"call_each": {"timeout_ms": 5000, "calls": [call]}})
     (reply,) = json.loads(run([*application.host.command(f"curl --silent --noproxy * http://{CONSOLE}/api/ask --json"), query]))["each"]
-    if "value" not in reply:
-        return None
-    text = json.dumps(reply["value"])
-    return sorted((key for key in KEYS if f'"{key}"' in text), key=text.index)
+    return reply["value"]
 
 
 def check_contents(application: Application) -> None:
@@ -45,7 +43,7 @@ def check_contents(application: Application) -> None:
     assert [entity["key"] for entity in application.entities("bank.Account")] == KEYS
     assert [entity["key"] for entity in ask(f"state list bank.Account --after {KEYS[4]} --limit 7")] == KEYS[5:12]
     assert ask("state find bank.Account branch main") == KEYS
-    assert console_keys(application) == KEYS
+    assert re.findall(r'"text": "((?:key|later)-\d+)"', json.dumps(console_page(application)["tables"])) == KEYS
     assert application.messages() == dict.fromkeys(MAILBOXES, 1)
     assert [ask(f"map list {name}")[0]["value"] for name in MAILBOXES] == [1] * len(MAILBOXES)
     assert all(application.call("statement", key) == {"cents": 1, "bookings": 1} for key in KEYS[::4])
@@ -110,9 +108,9 @@ def test_the_other_server_answers_while_one_is_frozen(shard: int) -> None:
     began = time.monotonic()
     application.call("transfer", payer, payee=stalled, cents=100)
     with ThreadPoolExecutor(5) as pool:
-        lines = ("state list bank.Account", "state find bank.Account branch main", "backup partial")
+        lines = ("state list bank.Account", "state find bank.Account branch main", "backup partial bank.Account")
         incomplete = [pool.submit(application.attempt, line) for line in lines]
-        page = pool.submit(console_keys, application)
+        page = pool.submit(console_page, application)
         waiting = pool.submit(application.attempt, f'call bank.Account/book {{"cents":0}} --by-key {stalled} --idempotency-key once')
         transfers = 0
         while time.monotonic() < began + FREEZE_SECONDS or not all(command.done() for command in incomplete):
@@ -122,7 +120,9 @@ def test_the_other_server_answers_while_one_is_frozen(shard: int) -> None:
             time.sleep(0.5)
         wait("the outbox delivers", lambda: application.call("statement", payee)["cents"] == 1 + transfers, 5)
         assert all(command.result().returncode != 0 for command in (*incomplete, waiting))
-        assert page.result() is None
+        assert page.result()["tables"] == [] and "The store fails" in page.result()["notes"][0]["text"]
+    findings = application.findings()
+    assert "state_store_failing" in findings and re.search(f"shard [{shard}{shard + 1}] has not answered", findings), findings
 
     frozen.host.signal_all(signal.SIGCONT)
     wait("the outbox reaches the thawed shard", lambda: "101" in application.attempt(f"call bank.Account/statement --by-key {stalled}").stdout)

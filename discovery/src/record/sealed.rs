@@ -167,6 +167,11 @@ pub(crate) fn predates_signed_rendezvous(text: &str) -> bool {
     fields_of(text).is_some_and(|record| !record.signs_rendezvous)
 }
 
+/// Whether a verified record comes from a version that places keys without the shares of a split.
+pub(crate) fn predates_split_keys(text: &str) -> bool {
+    fields_of(text).is_some_and(|record| !record.splits_keys)
+}
+
 /// Whether a verified record comes from a version that answers probes and roll calls.
 #[cfg(feature = "chitchat")]
 pub(crate) fn answers_roll_calls(text: &str) -> bool {
@@ -264,6 +269,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
         accepts_succession: true,
         answers_roll_calls: true,
         signs_rendezvous: true,
+        splits_keys: true,
     }
 }
 

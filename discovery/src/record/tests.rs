@@ -54,9 +54,10 @@ fn a_record_matches_the_golden_vectors() {
     let sealed = Sealed::seal(&credentials, ORDER, &announcement()).unwrap();
     let envelope = BASE64_NOPAD.decode(sealed.text.as_bytes()).unwrap();
     let written = wire::Envelope::decode(&envelope[..]).unwrap().record;
-    // The first vectors predate the last three fields, which have their own vectors.
+    // The first vectors predate the last four fields, which have their own vectors.
     let mut older = wire::Record::decode(&written[..]).unwrap();
     (older.accepts_succession, older.answers_roll_calls, older.signs_rendezvous) = (false, false, false);
+    older.splits_keys = false;
     let older = sealed::envelope(&credentials, &older);
     let envelope = older.encode_to_vec();
     let wire::Envelope { record, signature, .. } = older;
@@ -81,7 +82,8 @@ fn a_record_matches_the_golden_vectors() {
             ("record_states", states.to_vec()),
             ("record_accepts_succession", last_fields[..2].to_vec()),
             ("record_answers_roll_calls", last_fields[2..4].to_vec()),
-            ("record_signs_rendezvous", last_fields[4..].to_vec()),
+            ("record_signs_rendezvous", last_fields[4..6].to_vec()),
+            ("record_splits_keys", last_fields[6..].to_vec()),
         ],
     );
 }

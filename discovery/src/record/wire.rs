@@ -40,6 +40,9 @@ pub(super) struct Record {
     /// Whether the node signs its rendezvous messages, and forwards the signatures of others.
     #[prost(bool, tag = "11")]
     pub(super) signs_rendezvous: bool,
+    /// Whether the node can place keys by the shares of a split.
+    #[prost(bool, tag = "12")]
+    pub(super) splits_keys: bool,
 }
 
 /// A Unix socket on which the node listens.

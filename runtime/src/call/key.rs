@@ -56,6 +56,16 @@ pub(crate) struct Candidate {
     pub(crate) node: NodeId,
     /// The instance's relative share of the keys. An instance with weight 0 owns none.
     pub(crate) weight: u32,
+    /// Set under a split. A key then chooses its version first, and among that version's instances second.
+    pub(crate) version: Option<VersionShare>,
+}
+
+/// A version's share of the keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct VersionShare {
+    /// The hash of the version.
+    id: u64,
+    share: u32,
 }
 
 /// The key placement of a service according to one node's directory. Both the node's clients and the node's
@@ -72,6 +82,7 @@ pub(crate) struct Owners {
 #[derive(Clone, Copy, Debug)]
 struct Score {
     candidate: Candidate,
+    seed: u64,
     hash: u64,
 }
 
@@ -107,6 +118,25 @@ impl CallKey {
                 Err(Failure::not_sent(Reason::BadArguments, detail))
             }
         }
+    }
+}
+
+impl Candidate {
+    pub(crate) const fn new(node: NodeId, weight: u32) -> Self {
+        Self { node, weight, version: None }
+    }
+}
+
+impl VersionShare {
+    pub(crate) fn new(version: &str, share: u32) -> Self {
+        Self { id: xxh3_64(version.as_bytes()), share }
+    }
+
+    /// Compares the scores of two versions for the key with this seed.
+    fn compare(self, other: Self, seed: u64) -> Ordering {
+        let distance_of = |it: Self| u128::from(distance(xxh3_64_with_seed(&it.id.to_be_bytes(), seed)));
+        let own = distance_of(self) * u128::from(other.share);
+        (distance_of(other) * u128::from(self.share)).cmp(&own).then(self.cmp(&other))
     }
 }
 
@@ -156,19 +186,22 @@ pub(crate) fn owner(key: &str, candidates: impl IntoIterator<Item = Candidate>) 
 /// unless the set is empty.
 pub(crate) fn view(candidates: impl IntoIterator<Item = Candidate>) -> u64 {
     let candidates = candidates.into_iter().filter(|candidate| candidate.weight > 0);
-    let mut candidates: Vec<_> = candidates.map(|candidate| (candidate.node, candidate.weight)).collect();
+    let mut candidates: Vec<_> = candidates.map(|it| (it.node, it.weight, it.version)).collect();
     candidates.sort_unstable();
-    let bytes = candidates
-        .iter()
-        .flat_map(|(node, weight)| node.as_bytes().iter().copied().chain(weight.to_be_bytes()));
-    xxh3_64(&bytes.collect::<Vec<_>>())
+    let mut bytes = Vec::new();
+    for (node, weight, version) in candidates {
+        bytes.extend(node.as_bytes());
+        bytes.extend(weight.to_be_bytes());
+        bytes.extend(version.into_iter().flat_map(|it| it.share.to_be_bytes()));
+    }
+    xxh3_64(&bytes)
 }
 
 /// The intermediate values of a score: the key's seed, and the instance's hash and distance.
 #[cfg(test)]
 pub(crate) fn steps(key: &str, node: NodeId) -> [u64; 3] {
     let seed = xxh3_64(key.as_bytes());
-    let hash = Score::new(seed, Candidate { node, weight: 1 }).hash;
+    let hash = Score::new(seed, Candidate::new(node, 1)).hash;
     [seed, hash, distance(hash)]
 }
 
@@ -176,11 +209,16 @@ impl Score {
     fn new(seed: u64, candidate: Candidate) -> Self {
         let weight = candidate.weight.min(WEIGHT_MAX);
         let hash = xxh3_64_with_seed(candidate.node.as_bytes(), seed);
-        Self { candidate: Candidate { weight, ..candidate }, hash }
+        Self { candidate: Candidate { weight, ..candidate }, seed, hash }
     }
 
     /// Compares two scores. With equal weights, hashes sort like scores, so no logarithm is needed.
     fn compare(&self, other: &Self) -> Ordering {
+        match (self.candidate.version, other.candidate.version) {
+            (Some(own), Some(others)) if own != others => return own.compare(others, self.seed),
+            (own, others) if own != others => return own.cmp(&others),
+            _ => {}
+        }
         let by_hash = self.hash.cmp(&other.hash).then(other.candidate.node.cmp(&self.candidate.node));
         if self.candidate.weight == other.candidate.weight {
             return by_hash;
@@ -227,7 +265,7 @@ mod tests {
 
     fn candidates(weights: &[u32]) -> Vec<Candidate> {
         let id = |number: usize| NodeId::of_public_key(&number.to_le_bytes());
-        weights.iter().enumerate().map(|(number, &weight)| Candidate { node: id(number), weight }).collect()
+        weights.iter().enumerate().map(|(number, &weight)| Candidate::new(id(number), weight)).collect()
     }
 
     fn owners(candidates: &[Candidate]) -> Vec<NodeId> {

@@ -26,9 +26,11 @@ impl Metadata {
     pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
     /// The entry in which a node names the owner of an idempotency key, in place of itself.
     pub const IDEMPOTENCY_SCOPE: &str = "idempotency-scope";
-    /// The start of that entry if the owner is an entity.
+    /// The entry in which a node that passes on a call names the caller whose key it carries.
+    pub const IDEMPOTENCY_CALLER: &str = "idempotency-caller";
+    /// The start of a scope that belongs to an entity.
     pub const ENTITY_SCOPE: &str = "entity/";
-    /// The start of that entry if the owner is the consumer of a mailbox. Its node owns the key too.
+    /// The start of a scope that belongs to the consumer of a mailbox. Its node owns the key too.
     pub const CONSUMER_SCOPE: &str = "consumer/";
 
     /// The idempotency scope of an entity's calls.

@@ -132,8 +132,7 @@ where
             return State::failed(node.stopped_failure());
         }
         let (table, Invocation { method, options, .. }) = (client.route().table(node), &self.invocation);
-        let mut terms = match options.call_terms(*method, node, client.route(), table.policy_of(*method), now)
-        {
+        let mut terms = match options.call_terms(*method, node, table.policy_of(*method), now) {
             Ok(terms) => terms,
             Err(failure) => return State::failed(failure),
         };

@@ -353,7 +353,7 @@ where
         let mut terms = None;
         let mut is_direct = true;
         if policy.is_some() || !options.is_default_send(node.config()) {
-            let terms = terms.insert(options.call_terms(method, node, client.route(), policy, now)?);
+            let terms = terms.insert(options.call_terms(method, node, policy, now)?);
             is_direct = !terms.steering().is_some_and(|steering| steering.needs_retry_loop());
         }
         let head = options.one_way_head(node.config())?;
@@ -371,7 +371,7 @@ where
         }
         let terms = match terms {
             Some(terms) => terms,
-            None => options.call_terms(method, node, client.route(), policy, now)?,
+            None => options.call_terms(method, node, policy, now)?,
         };
         let deadline = terms.deadline();
         if let Some(pinning) = client.pinning() {

@@ -21,7 +21,7 @@ use crate::{
         },
         routing::{
             selection::Selection,
-            steering::{self, MethodPolicy, Steering},
+            steering::{MethodPolicy, Steering},
             table::Picked,
         },
     },
@@ -125,7 +125,6 @@ impl CallOptions {
         &self,
         method: usize,
         node: &NodeInner,
-        route: &Route,
         policy: Option<&Arc<MethodPolicy>>,
         now: Instant,
     ) -> Result<CallTerms, Failure> {
@@ -134,8 +133,6 @@ impl CallOptions {
         let (mut timeout, mut retries, mut steering) = (self.timeout, self.retries, None);
         if let Some(policy) = policy {
             (timeout, retries, steering) = self.steered(policy)?;
-        } else if self.chooses_version() {
-            steering::check_single_version(&node.snapshot(), &route.spec.service)?;
         }
         let mut limits = Terms::begin(config, timeout, retries, now)?;
         limits.fails_fast = self.fails_fast;
@@ -156,7 +153,7 @@ impl CallOptions {
         route: &Route,
         method: usize,
     ) -> Result<CallTerms, Failure> {
-        self.call_terms(method, node, route, route.table(node).policy_of(method), Instant::now())
+        self.call_terms(method, node, route.table(node).policy_of(method), Instant::now())
     }
 
     #[inline]

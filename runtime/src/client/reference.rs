@@ -33,8 +33,7 @@ pub(super) async fn of_route(
     let target = match route.spec.target {
         Some(target) => target,
         None => {
-            let terms =
-                CallOptions::of(&route.selection).call_terms(0, &node, &route, None, Instant::now())?;
+            let terms = CallOptions::of(&route.selection).call_terms(0, &node, None, Instant::now())?;
             let mut attempts = CallAttempts::new(Arc::clone(&node), Arc::clone(&route), terms);
             let endpoint = match pinning {
                 Some(pinning) => pinning.wait_for_turn(&mut attempts).await?.endpoint,

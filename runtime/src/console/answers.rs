@@ -10,7 +10,7 @@ use crate::{
     call::Caller,
     client::{JsonCall, call_json},
     collections::VecMap,
-    console::{rates, texts::with_texts, traces},
+    console::{deletes, rates, texts::with_texts, traces},
     control::{
         inspection,
         query::{self, Answer, Query},
@@ -58,7 +58,10 @@ pub(super) struct JsonAnswer {
 }
 
 /// Responds to a control query.
-pub(super) async fn answer(node: &Arc<NodeInner>, mut query: Query) -> JsonAnswer {
+pub(super) async fn answer(node: &Arc<NodeInner>, mut query: Query, allows_deletes: bool) -> JsonAnswer {
+    if !allows_deletes && let Some(refusal) = deletes::refusal(node, &query) {
+        return JsonAnswer::of(&refusal);
+    }
     if let Query::Call { timeout_ms, .. } | Query::CallEach { timeout_ms, .. } = &mut query {
         *timeout_ms = millis(CALL_TIMEOUT_MAX).min(*timeout_ms);
     }

@@ -58,6 +58,7 @@ pub(super) struct Server {
     /// The node's executor. Tasks spawned for a query run there too.
     pub(super) node_executor: Executor,
     pub(super) guard: Guard,
+    pub(super) allows_deletes: bool,
     pub(super) connections: Limiter,
     /// The API requests that are being read or handled.
     pub(super) api_slots: Slots,
@@ -143,7 +144,7 @@ impl Server {
         let answer = match path {
             "/api/ask" => {
                 let query = serde_json::from_slice(&body).map_err(|_invalid_query| INVALID_QUERY)?;
-                self.node_executor.within(Box::pin(answers::answer(&node, query))).await
+                self.node_executor.within(Box::pin(answers::answer(&node, query, self.allows_deletes))).await
             }
             "/api/traffic" => self.node_executor.within(Box::pin(answers::traffic(&node))).await,
             "/api/inspected" => self.node_executor.within(Box::pin(answers::inspected(&node))).await,

@@ -1,6 +1,6 @@
 //! Reviews a traffic policy, and signs and submits its changes.
 
-use qmesh_transport::{PolicySignatureError, RevocationList, Right};
+use qmesh_transport::{Credentials, PolicySignatureError, RevocationList, Right};
 
 use crate::{
     collections::CollectByInsert,
@@ -11,9 +11,11 @@ use crate::{
         questions::QUERY_TIMEOUT,
     },
     policy::{
-        Change, ChangeError, ChangeRequest, Policy, Remark, RolloutAction, Signer,
+        Change, ChangeError, ChangeRequest, Policy, Remark, RolloutAction, SavedPolicy, Signer,
+        canary::Verdicts,
         edit::{Edit, Instance, MeshView},
         entry::Value,
+        in_force::InForce,
         review::Inventory,
         signed::{Text, Texts, check_right},
         state::{ORPHANED, Rejection, Transfer},
@@ -40,14 +42,14 @@ pub(crate) async fn change<S: Source<Error: ToString>>(
         let Answer::Policy(known) = ask(Query::Policy { known: 0, texts: Some(0) }).await? else {
             return Err(ChangeError::Refused(format!("the node cannot take a policy: {TOO_OLD}")));
         };
-        if known.is_orphaned && !matches!(request.change, Change::Apply(_)) {
+        if known.is_orphaned && !matches!(request.change, Change::Apply(_) | Change::Restore(_)) {
             return Err(ChangeError::Refused(ORPHANED.to_owned()));
         }
         let list = match request.signer {
             Signer::Root(authority) => authority.revocations(),
             Signer::Operator(_) => Ok(None),
         };
-        let is_apply = matches!(request.change, Change::Apply(_));
+        let is_apply = matches!(request.change, Change::Apply(_) | Change::Restore(_));
         let list = match list {
             // A damaged list does not keep an urgent change from a mesh that has its state.
             Err(error) if !is_apply || known.policy.is_some() || !known.others.is_empty() => {
@@ -82,12 +84,44 @@ pub(crate) async fn change<S: Source<Error: ToString>>(
     Err(ChangeError::Refused(Rejection::Conflict.to_string()))
 }
 
+/// Reads the policy that a node obeys, with its state.
+pub(crate) async fn save<S: Source<Error: ToString>>(
+    source: &mut S,
+    credentials: &Credentials,
+    now_ms: u64,
+) -> Result<Option<SavedPolicy>, ChangeError> {
+    let answer = source.ask_node(Query::Policy { known: 0, texts: Some(0) }).await;
+    let Answer::Policy(known) = answer.map_err(|error| ChangeError::Refused(error.to_string()))? else {
+        return Ok(None);
+    };
+    if known.has_orphans {
+        return Err(ChangeError::Refused(ORPHANED.to_owned()));
+    }
+    let mut texts = Vec::new();
+    for text in known.policy.iter().chain(&known.others) {
+        let signed =
+            credentials.read_change(text).map_err(|error| ChangeError::Refused(error.to_string()))?;
+        texts.push(Text::read(signed)?);
+    }
+    let texts = Texts::of(texts);
+    texts.check_readable()?;
+    Ok(SavedPolicy::of(&InForce::new(texts.number(), &texts.entries, &verdicts_of(&known), now_ms)?))
+}
+
+fn verdicts_of(known: &Transfer) -> Verdicts {
+    known.verdicts.iter().map(|it| ((it.service.clone(), it.rollout), it.clone())).collect_by_insert()
+}
+
 /// Refuses early what the nodes would refuse, even if it would change nothing.
 fn check_rights(ChangeRequest { signer, change, .. }: ChangeRequest<'_>) -> Result<(), ChangeError> {
     let Signer::Operator(operator) = signer else { return Ok(()) };
     let check = |right| check_right(operator.grant(), right);
     match change {
         Change::Apply(_) | Change::Undo => check(Right::Policy),
+        Change::Restore(saved) if !saved.drained.is_empty() => {
+            check(Right::Policy).and_then(|()| check(Right::Drain))
+        }
+        Change::Restore(_) => check(Right::Policy),
         Change::Drain(_) | Change::Undrain(_) => check(Right::Drain),
         Change::Start(policy) => policy.services.keys().cloned().map(Right::Rollout).try_for_each(check),
         Change::Rollout { service, .. } => check(Right::Rollout(service.clone())),
@@ -103,8 +137,7 @@ fn sign(
     older_status: Option<&PolicyStatus>,
     now_ms: u64,
 ) -> Result<Option<(u64, String)>, ChangeError> {
-    let verdicts =
-        known.verdicts.iter().map(|it| ((it.service.clone(), it.rollout), it.clone())).collect_by_insert();
+    let verdicts = verdicts_of(known);
     let mesh = older_status.map_or_else(|| known.mesh.clone(), view_of_older_node);
     let force = request.force || older_status.is_some();
     // That version does not tell the number of its file.
@@ -184,7 +217,7 @@ fn drain_excluded(
             "the node cannot take this change, so name another one: {NO_OPERATORS}"
         )));
     }
-    if matches!(request.change, Change::Start(_))
+    if matches!(request.change, Change::Start(_) | Change::Restore(_))
         || matches!(request.change, Change::Rollout { action, .. } if *action != RolloutAction::Abort)
     {
         return Err(ChangeError::Refused(

@@ -1,11 +1,12 @@
 //! `state.SERVICE`: the companion through which `qmesh state` inspects and changes a durable service's store.
 
+mod import;
 mod streams;
 mod views;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -13,13 +14,12 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tokio::sync::oneshot;
 
 use self::streams::BUFFERED_ROWS;
 use super::{
     backup::Line,
-    deletion,
-    guard::StoreId,
-    index,
+    deletion, index,
     pause::{self, MARKER_KEY},
     record::Record,
     rows,
@@ -243,6 +243,10 @@ impl StateAdmin for Admin {
             let why = "awaits a restore, so its data is incomplete; finish `qmesh restore`, or run `qmesh state resume`";
             return Err(Status::new(Code::FailedPrecondition, format!("{} {why}", service.name)));
         }
+        if !table.shards().is_empty() && !service.queue.barrier.is_held() {
+            let why = "has shards, so its commits must be held during an export; upgrade the command `qmesh`";
+            return Err(Status::new(Code::FailedPrecondition, format!("{} {why}", service.name)));
+        }
         let service = Arc::clone(service);
         cx.spawn_named("exports", async move {
             match streams::export(&*table, &service, &lines).await {
@@ -259,18 +263,14 @@ impl StateAdmin for Admin {
             let why = "the store has entities; `--replace` deletes all of them";
             return Err(Status::new(Code::FailedPrecondition, why));
         }
-        let entities = streams::import(&*table, service, lines).await?;
-        service.edits.fetch_add(1, Relaxed);
-        service.active.stop_all(&Failure::unknown(Reason::Unavailable, "an operator has imported a backup"));
-        service.written.add_all();
-        service.status.update(|report| report.unreadable.clear());
-        service.guard.advance_after_import(StoreId(table.id()), &table).await;
-        if let Err(why) = service.follow_pause(&*table).await {
-            service.status.fail(&why);
-        }
-        let (service, caller) = (&*service.name, cx.caller().name());
-        tracing::info!(target: "qmesh::durable", service, entities, caller, "a backup was imported");
-        Ok(entities)
+        let (service, caller, (result, imported)) =
+            (Arc::clone(service), cx.caller().clone(), oneshot::channel());
+        // It must also end in order if its call is cancelled.
+        cx.spawn_named("imports", async move {
+            let _call_was_cancelled =
+                result.send(Box::pin(import::run(&service, &table, lines, &caller)).await);
+        });
+        imported.await.map_err(|_dropped| unavailable("the service has stopped"))?
     }
 
     async fn check(&self, cx: &Context, lines: Receiver<Line>) -> Result<Line, Status> {

@@ -19,29 +19,42 @@ pub(super) struct Barrier {
 #[derive(Default)]
 struct Commits {
     started: u64,
-    finished: u64,
+    /// The numbers of the commits in flight, ascending. Each shard has at most one.
+    running: Vec<u64>,
     held_until: Option<Instant>,
 }
 
 /// A commit in flight.
-pub(super) struct Pass<'a>(&'a Barrier);
+pub(super) struct Pass<'a> {
+    barrier: &'a Barrier,
+    number: u64,
+}
 
 impl Barrier {
     /// Waits until a commit may start. Cancel safe.
     pub(super) async fn pass(&self) -> Pass<'_> {
-        while let Err(until) = self.start_commit() {
-            let released = self.changes.until(|| self.commits.lock().held_until.is_none());
-            let _has_expired = timeout_at(until, released).await;
+        loop {
+            match self.start_commit() {
+                Ok(number) => return Pass { barrier: self, number },
+                Err(until) => {
+                    let released = self.changes.until(|| self.commits.lock().held_until.is_none());
+                    let _has_expired = timeout_at(until, released).await;
+                }
+            }
         }
-        Pass(self)
     }
 
-    /// Counts a commit, or returns the end of the hold.
-    fn start_commit(&self) -> Result<(), Instant> {
-        let mut commits = self.commits.lock();
-        commits.held_until.filter(|until| *until > Instant::now()).map_or(Ok(()), Err)?;
-        commits.started += 1;
-        Ok(())
+    /// Returns the number of a new commit, or the end of the hold.
+    fn start_commit(&self) -> Result<u64, Instant> {
+        let Commits { started, running, held_until } = &mut *self.commits.lock();
+        held_until.filter(|until| *until > Instant::now()).map_or(Ok(()), Err)?;
+        *started += 1;
+        running.push(*started);
+        Ok(*started)
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        self.commits.lock().held_until.is_some_and(|until| until > Instant::now())
     }
 
     /// Starts, renews or ends a hold. Returns the number of commits so far, once they have finished. Two equal
@@ -57,17 +70,17 @@ impl Barrier {
         started
     }
 
-    /// Waits for the commit in flight.
+    /// Waits for the commits in flight.
     pub(super) async fn settled(&self) {
         let started = self.commits.lock().started;
-        self.changes.until(|| self.commits.lock().finished >= started).await;
+        self.changes.until(|| self.commits.lock().running.first().is_none_or(|first| *first > started)).await;
     }
 }
 
 impl Drop for Pass<'_> {
     fn drop(&mut self) {
-        self.0.commits.lock().finished += 1;
-        self.0.changes.bump();
+        self.barrier.commits.lock().running.retain(|number| *number != self.number);
+        self.barrier.changes.bump();
     }
 }
 
@@ -88,5 +101,17 @@ mod tests {
         assert_eq!(barrier.hold(true).await, 1);
         drop(barrier.pass().await);
         assert_eq!(barrier.hold(false).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_later_commit_of_another_shard_does_not_stand_in_for_a_slow_one() {
+        let barrier = Barrier::default();
+        let slow = barrier.pass().await;
+        let mut settled = std::pin::pin!(barrier.settled());
+        assert!(timeout(HOLD_LEASE, &mut settled).await.is_err());
+        drop(barrier.pass().await);
+        assert!(timeout(HOLD_LEASE, &mut settled).await.is_err());
+        drop(slow);
+        settled.await;
     }
 }

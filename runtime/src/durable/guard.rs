@@ -125,7 +125,9 @@ impl StoreGuard {
     pub fn left_behind(&self, current: &StoreRecord) -> Option<StoreRecord> {
         let is_deliberate = self.is_accepted(current.id) || self.node.state_store().awaits_restore;
         let earlier = self.record.lock().clone().filter(|it| !it.is_empty && !is_deliberate);
-        earlier.filter(|it| it.location != current.location && it.id != current.id)
+        earlier.filter(|it| {
+            it.id != current.id && (it.location != current.location || it.has_other_address_than(current))
+        })
     }
 
     /// Warns that the service's store was `before`, or in the data directory if that is empty.
@@ -148,6 +150,11 @@ impl StoreGuard {
         self.health.set_problem(problem);
     }
 
+    /// See [`Table::has_asynchronous_standbys`].
+    pub fn set_asynchronous_standbys(&self, has_any: bool) {
+        self.health.set_asynchronous_standbys(has_any);
+    }
+
     /// Counts a write. The node is not ready while writes keep failing.
     pub fn end_write(&self, error: Option<impl Display>) {
         self.health.end_write(error);
@@ -161,7 +168,12 @@ impl StoreGuard {
         if !self.check_owner(&current, table).await? {
             return Ok(None);
         }
-        if self.earlier(&current).await?.is_some_and(|it| it.location == current.location && it.id != id) {
+        let replaced =
+            self.earlier(&current).await?.filter(|it| it.location == current.location && it.id != id);
+        // A new, empty database awaits an import instead.
+        if let Some(replaced) = replaced
+            && !(replaced.has_other_address_than(&current) && table.list("", 1).await?.is_empty())
+        {
             let mut why = format!("the store that this node had is missing or was replaced ({location})");
             let mut advice = "stop the node and put that store back, or accept the loss and import a backup";
             if self.is_registered_file(&current) {

@@ -85,15 +85,18 @@ impl ReplyIds {
         let is_from_node = || origin.guest.is_none() && origin.caller.role() == Role::Node;
         let from_node = |name| metadata.get(name).filter(|_| is_from_node());
         let delivery = from_node(DELIVERY_ID);
-        let scope =
-            from_node(Metadata::IDEMPOTENCY_SCOPE).filter(|scope| scope.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
+        let owner = |name| from_node(name).filter(|owner| owner.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
+        let scope = owner(Metadata::IDEMPOTENCY_SCOPE);
         // The key of a delivery must not belong to the node, which delivers for many entities.
         let key = metadata.get(Metadata::IDEMPOTENCY_KEY).filter(|_| delivery.is_none() || scope.is_some());
         if key.iter().chain(&delivery).any(|key| !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())) {
             let detail = format!("an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes");
             return Err(Failure::not_executed(Reason::BadArguments, detail));
         }
-        let of_caller = |key| format!("{} {key}", origin.guest.as_ref().unwrap_or(&origin.caller));
+        let of_caller = |key| match owner(Metadata::IDEMPOTENCY_CALLER) {
+            Some(caller) => format!("for {caller} {key}"),
+            None => format!("{} {key}", origin.guest.as_ref().unwrap_or(&origin.caller)),
+        };
         let is_awaited_by_entity =
             delivery.is_none() && scope.is_some_and(|it| it.starts_with(Metadata::ENTITY_SCOPE));
         let is_of_consumer = scope.is_some_and(|it| it.starts_with(Metadata::CONSUMER_SCOPE));
@@ -184,6 +187,12 @@ impl Once {
             StoredReply { bytes: reply.encode(cx.key(), &id), id, expires: now + millis(retention) }
         };
         let whole = || result.as_deref().cloned().unwrap_or_else(|| Ok(acknowledgement(None)));
+        if let ReplyIds { keyed: Some(keyed), of_node: Some(of_node), stores_for_node: false, .. } = &self.ids
+        {
+            let call =
+                xxh3_64_with_seed(of_node.as_bytes(), xxh3_64_with_seed(cx.key().as_bytes(), self.digest));
+            entity.service.shared_keys.add(&entity.service.name, cx.key(), call, xxh3_64(keyed.as_bytes()));
+        }
         let of_node = self.ids.of_node.filter(|_| self.ids.stores_for_node);
         let keyed = self.ids.keyed.into_iter().chain(of_node).filter(|_| !keeping.is_forgotten);
         let mut stored = Vec::from_iter(keyed.map(|id| store(id, whole(), keeping.scope, KEY_RETENTION)));

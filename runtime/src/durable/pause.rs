@@ -21,6 +21,14 @@ const PAUSED: &[u8] = b"paused";
 const RESTORING: &[u8] = b"restoring";
 /// The marker of a store whose service has left its data in another one. Unlike the others, it ends with an import.
 const AWAITS_IMPORT: &[u8] = b"awaits import";
+/// The marker during an import into several shards. It is followed by the marker to set once one has succeeded, if any.
+const IMPORTING: &[u8] = b"importing ";
+
+/// The markers to set after an import into several shards.
+pub(super) struct AfterImport {
+    pub(super) on_success: Option<Bytes>,
+    pub(super) on_refusal: Option<Bytes>,
+}
 
 /// What an instance knows about the marker.
 #[derive(Default)]
@@ -39,7 +47,8 @@ impl Pause {
     }
 
     pub(super) fn awaits_restore(&self) -> bool {
-        matches!(self.found.lock().1.as_deref(), Some(RESTORING | AWAITS_IMPORT))
+        let is_incomplete = |it: &[u8]| matches!(it, RESTORING | AWAITS_IMPORT) || it.starts_with(IMPORTING);
+        self.found.lock().1.as_deref().is_some_and(is_incomplete)
     }
 
     pub(super) fn awaits_import(&self) -> bool {
@@ -74,6 +83,14 @@ impl Pause {
         marker.map(|marker| Row::Entity(MARKER_KEY.to_owned(), marker, None))
     }
 
+    pub(super) fn after_import(&self) -> AfterImport {
+        let marker = self.found.lock().1.clone();
+        let lasting = marker.as_deref().map(|marker| marker.strip_prefix(IMPORTING).unwrap_or(marker));
+        let on_success =
+            lasting.filter(|it| !it.is_empty() && *it != AWAITS_IMPORT).map(Bytes::copy_from_slice);
+        AfterImport { on_success, on_refusal: marker }
+    }
+
     /// The failure of a call to the paused service.
     pub(super) fn failure(&self, service: &str) -> Failure {
         let detail = if self.awaits_import() {
@@ -87,9 +104,17 @@ impl Pause {
 
 /// The write that sets the marker. A restore that is under way stays so.
 pub(super) fn set(marker: Option<Bytes>, is_restore: bool) -> Write {
-    let is_restore = is_restore || marker.as_deref() == Some(AWAITS_IMPORT);
-    let marker = if is_restore { RESTORING.into() } else { marker.unwrap_or_else(|| PAUSED.into()) };
-    Write { record: Some(marker), ..Write::default() }
+    let marker = match marker.as_deref() {
+        _ if is_restore => RESTORING,
+        Some(AWAITS_IMPORT) => RESTORING,
+        Some(IMPORTING) => return set_importing(Some(PAUSED)),
+        marker => marker.unwrap_or(PAUSED),
+    };
+    Write { record: Some(Bytes::copy_from_slice(marker)), ..Write::default() }
+}
+
+pub(super) fn set_importing(on_success: Option<&[u8]>) -> Write {
+    Write { record: Some([IMPORTING, on_success.unwrap_or_default()].concat().into()), ..Write::default() }
 }
 
 /// Pauses the service until a restore.
@@ -129,4 +154,21 @@ async fn change_at_start(
 
 pub(super) fn is_marker(row: &Row) -> bool {
     matches!(row, Row::Entity(key, ..) if key == MARKER_KEY)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_outlasts_a_failed_import() {
+        let after_import = |write: Write| {
+            let pause = Pause { found: Mutex::new((1, write.record)), ..Pause::default() };
+            assert!(pause.awaits_restore());
+            pause.after_import().on_success
+        };
+        assert_eq!(after_import(set_importing(None)), None);
+        assert_eq!(after_import(set_importing(Some(PAUSED))), Some(PAUSED.into()));
+        assert_eq!(after_import(set(set_importing(None).record, false)), Some(PAUSED.into()));
+    }
 }

@@ -6,12 +6,17 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     entity::LOOKAHEAD_MS,
+    pause::MARKER_KEY,
     record::DUE_NOW,
     service::Service,
+    shards,
     store::{StoreError, Table},
     stuck::OVERDUE_MS,
 };
-use crate::time::{ClockWatch, clock_watch::ClockReading};
+use crate::{
+    service::shard_of,
+    time::{ClockWatch, clock_watch::ClockReading},
+};
 
 /// How often each instance looks for due reminders and undelivered outboxes.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,7 +32,7 @@ const WAKE_BATCH_WAIT: Duration = Duration::from_millis(250);
 const QUEUED_MAX: usize = 16_384;
 /// How often a waiting scanner checks the wake-ups.
 const QUEUE_CHECK: Duration = Duration::from_millis(2);
-/// No reply expires for this long after a start or a pause. Senders then repeat their calls, however long the
+/// No reply expires during an outage, nor for this long after it. Senders then repeat their calls, however long the
 /// outage has lasted and however old a restored backup is.
 const EXPIRY_GRACE: Duration = Duration::from_mins(10);
 
@@ -41,12 +46,29 @@ struct ExpiryClock {
     pending: Option<(i64, Instant)>,
 }
 
-pub(super) async fn wake_due_entities(service: &Service, table: &dyn Table) -> Infallible {
+pub(super) async fn run(service: &Service, table: &Arc<dyn Table>, shards: &[Arc<dyn Table>]) -> Infallible {
+    let marker_shard = shard_of(MARKER_KEY, shards.len());
+    let waking = |number, shard| wake_due_entities(service, &**table, shard, number, number == marker_shard);
+    tokio::select! {
+        biased;
+        never = shards::run_each(shards, waking) => never,
+        never = shards::run_each(shards, |_, shard| expire_replies(service, table, shard)) => never,
+    }
+}
+
+async fn wake_due_entities(
+    service: &Service,
+    table: &dyn Table,
+    shard: &dyn Table,
+    number: usize,
+    has_marker: bool,
+) -> Infallible {
     loop {
+        service.guard.set_asynchronous_standbys(table.has_asynchronous_standbys());
         service.fenced.forget_elapsed();
         service.unreadable.forget_elapsed();
         repeat_requested_wakes(service);
-        if let Err(error) = scan(service, table).await {
+        if let Err(error) = scan(service, shard, number, has_marker).await {
             service.status.fail(&error);
         }
         sleep(SCAN_INTERVAL).await;
@@ -95,12 +117,20 @@ fn wake_if_possible(service: &Service, key: &str) {
     }
 }
 
-async fn scan(service: &Service, table: &dyn Table) -> Result<(), StoreError> {
-    let Service { node, name, .. } = service;
+async fn scan(
+    service: &Service,
+    table: &dyn Table,
+    shard: usize,
+    has_marker: bool,
+) -> Result<(), StoreError> {
+    let Service { node, name, status, .. } = service;
     let (mut after, now, mut batch) = ((0, String::new()), service.now(), Vec::new());
-    service.follow_pause(table).await?;
+    if has_marker {
+        status.scan(shard, service.follow_pause(table)).await?;
+    }
     while service.is_serving() {
-        let mut page = table.due((after.0, &after.1), now + LOOKAHEAD_MS, PAGE_ROWS).await?;
+        let mut page =
+            status.scan(shard, table.due((after.0, &after.1), now + LOOKAHEAD_MS, PAGE_ROWS)).await?;
         let owners = node.key_owners(&node.snapshot(), name);
         for (due, key) in page.iter().filter(|(_, key)| owners.of(key) == Some(node.id())) {
             if *due != DUE_NOW && due.saturating_add(OVERDUE_MS) < now {
@@ -134,18 +164,27 @@ pub(super) async fn wait_for_start(service: &Service, mut keys: Vec<String>) {
     }
 }
 
-pub(super) async fn expire_replies(service: &Service, table: &dyn Table) -> Infallible {
+async fn expire_replies(service: &Service, table: &Arc<dyn Table>, shard: &dyn Table) -> Infallible {
     let started = Instant::now();
     let mut clock = ClockWatch::new(service.node.clock());
     let mut expiry_clock = ExpiryClock::default();
     loop {
         let cutoff_ms = expiry_clock.cutoff_ms(clock.read(), Instant::now());
-        if service.pause.last_seen().map_or(started, |seen| seen.max(started)).elapsed() >= EXPIRY_GRACE {
-            match table.expire(cutoff_ms, PAGE_ROWS).await {
-                Ok(PAGE_ROWS) => continue,
-                Ok(_) => {}
-                Err(error) => service.status.fail(&error),
+        let resumed = service.pause.last_seen().map_or(started, |seen| seen.max(started));
+        let expiring = async {
+            if resumed.elapsed() >= EXPIRY_GRACE {
+                return shard.expire(cutoff_ms, PAGE_ROWS).await;
             }
+            // A service that restarts often would otherwise never delete a reply.
+            match service.guard.served_since(table).await?.filter(|_| !service.pause.is_on()) {
+                Some(since_ms) => shard.expire(cutoff_ms.min(since_ms), PAGE_ROWS).await,
+                None => Ok(0),
+            }
+        };
+        match expiring.await {
+            Ok(PAGE_ROWS) => continue,
+            Ok(_) => {}
+            Err(error) => service.status.fail(&error),
         }
         sleep(EXPIRY_INTERVAL).await;
     }

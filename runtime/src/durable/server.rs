@@ -19,6 +19,7 @@ use super::{
     idempotency::{self, ScopeOf},
     index, jobs, pause, postponed, scanner, scrub,
     service::Service,
+    shards,
     store::{Place, Store, Table},
     store_change::StoreChange,
     stuck,
@@ -250,7 +251,7 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         definition: Arc::new(definition),
         status: Arc::clone(&status),
         table: None.into(),
-        queue: super::writer::Queue::new(&status),
+        queue: Default::default(),
         waker: OnceLock::new(),
         waking: Arc::default(),
         requested: Default::default(),
@@ -264,6 +265,7 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         active: Default::default(),
         pause: Default::default(),
         suspects: Default::default(),
+        shared_keys: Default::default(),
     });
     slot.get_or_init(|| Arc::clone(&service));
     server.settings.on_queued = Some(idempotency::announce_queued(&service.read_ahead));
@@ -343,7 +345,8 @@ async fn run(
     }
     service.follow_pause(&*table).await.map_err(|why| format!("its store cannot be read: {why}"))?;
     *service.table.lock() = Some(Arc::clone(&table));
-    let (_open, writer) = (OpenTable(service), service.queue.open());
+    let shards = shards::of(&table);
+    let (_open, writer) = (OpenTable(service), service.queue.open(&shards, status));
     let conflict = async {
         let mut changes = node.follow_changes();
         loop {
@@ -373,10 +376,9 @@ async fn run(
     };
     tokio::select! {
         biased;
-        never = writer.run(&*table, status, guard.advance(id, &table)) => match never {},
+        never = writer.run(|| guard.advance(id, &table)) => match never {},
         result = entities => result,
-        never = scanner::wake_due_entities(service, &*table) => match never {},
-        never = scanner::expire_replies(service, &*table) => match never {},
+        never = scanner::run(service, &table, &shards) => match never {},
         never = postponed::wake_entities(service, &*table) => match never {},
         never = stuck::report(service, &*table) => match never {},
         never = scrub::run(service, &*table) => match never {},

@@ -21,6 +21,7 @@ use super::{
     pause::Pause,
     read_ahead::ReadAhead,
     record::Record,
+    shared_keys::SharedKeys,
     store::{Action, Applied, StoreError, Table, Write},
     stuck::Suspects,
     waker::{OwnCall, Waker},
@@ -79,6 +80,7 @@ pub(super) struct Service {
     pub(super) active: Active,
     pub(super) pause: Pause,
     pub(super) suspects: Suspects,
+    pub(super) shared_keys: SharedKeys,
 }
 
 /// The latest activation of each loaded entity.

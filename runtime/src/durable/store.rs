@@ -58,6 +58,20 @@ pub trait Table: Send + Sync + 'static {
         None
     }
 
+    /// The parts of a table that is spread over several databases. The entity with a key is in the one that
+    /// [`shard_of`](super::shard_of) returns. The node commits to each and scans each on its own, so that one's outage
+    /// does not stall the others.
+    ///
+    /// Such a table need not make an export one snapshot, nor an import atomic: the node stops commits meanwhile.
+    fn shards(&self) -> Vec<Arc<dyn Table>> {
+        Vec::new()
+    }
+
+    /// Whether the store has standbys that may lack confirmed writes, as of its last check. `qmesh doctor` reports that.
+    fn has_asynchronous_standbys(&self) -> bool {
+        false
+    }
+
     /// Replaces the store's *owner* with `new` if it is `expected`, atomically and durably, and returns the owner
     /// after that. The owner is a line of up to 1 KiB that identifies a mesh. It is empty at first, and imports
     /// do not change it.

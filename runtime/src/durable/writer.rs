@@ -1,4 +1,4 @@
-//! Group commit: one loop sends the waiting operations of all entities to the store together.
+//! Group commit: one loop for each shard sends the waiting operations of all its entities to the store together.
 //!
 //! The operations on a key keep their order, so a claim sees the last commits of the entity's previous activation.
 
@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, oneshot},
+    sync::{Notify, OnceCell, oneshot},
     time::sleep,
 };
 
@@ -21,9 +21,10 @@ use super::{
     barrier::Barrier,
     burst::BURST_CHECK,
     pause::MARKER_KEY,
+    shards,
     store::{Action, Applied, Operation, StoreError, Table},
 };
-use crate::service::{COMMIT_OPERATIONS_MAX, StoreStatus};
+use crate::service::{COMMIT_OPERATIONS_MAX, StoreStatus, shard_of};
 
 /// Once a commit has this many bytes, no further operation is added.
 const BATCH_BYTES: usize = 4 << 20;
@@ -45,35 +46,40 @@ pub(super) trait Source: Send + Sync {
 /// The sources that wait for the writer. Each activation adds at most two.
 #[derive(Default)]
 pub(super) struct Queue {
-    /// `None` while no writer runs.
-    waiting: Mutex<Option<VecDeque<Arc<dyn Source>>>>,
-    /// The length of `waiting`, for load shedding.
-    length: Arc<AtomicUsize>,
-    added: Notify,
+    /// By shard. Empty while no writer runs.
+    shards: Mutex<Vec<Waiting>>,
     pub(super) barrier: Barrier,
+}
+
+struct Waiting {
+    sources: VecDeque<Arc<dyn Source>>,
+    /// The length of `sources`, for load shedding.
+    length: Arc<AtomicUsize>,
+    added: Arc<Notify>,
 }
 
 /// A source with a fixed operation.
 struct Single(Arc<str>, Mutex<Option<(Action, Completion)>>);
 
 /// Closes the queue when the writer stops.
-pub(super) struct Writer<'a>(&'a Queue);
+pub(super) struct Writer<'a> {
+    queue: &'a Queue,
+    shards: &'a [Arc<dyn Table>],
+    status: &'a StoreStatus,
+}
 
 impl Queue {
-    pub(super) fn new(status: &StoreStatus) -> Self {
-        Self { length: Arc::clone(&status.queued), ..Self::default() }
-    }
-
     pub(super) fn push(&self, source: Arc<dyn Source>) {
-        let mut waiting = self.waiting.lock();
-        match &mut *waiting {
-            Some(waiting) => {
-                waiting.push_back(source);
-                self.length.fetch_add(1, Relaxed);
-                self.added.notify_one();
+        let mut shards = self.shards.lock();
+        let shard = shard_of(source.key(), shards.len());
+        match shards.get_mut(shard) {
+            Some(Waiting { sources, length, added }) => {
+                sources.push_back(source);
+                length.fetch_add(1, Relaxed);
+                added.notify_one();
             }
             None => {
-                drop(waiting);
+                drop(shards);
                 drop(source.take());
             }
         }
@@ -91,19 +97,19 @@ impl Queue {
         async { result.await.unwrap_or_else(|_dropped| Err(StoreError::new("the service has stopped"))) }
     }
 
-    pub(super) fn open(&self) -> Writer<'_> {
-        *self.waiting.lock() = Some(VecDeque::new());
-        Writer(self)
+    pub(super) fn open<'a>(&'a self, shards: &'a [Arc<dyn Table>], status: &'a StoreStatus) -> Writer<'a> {
+        let waiting = |length| Waiting { sources: VecDeque::new(), length, added: Arc::default() };
+        *self.shards.lock() = status.reset_shards(shards.len()).into_iter().map(waiting).collect();
+        Writer { queue: self, shards, status }
     }
 
     /// Takes the first operation of each key. A reload queues a release and a claim, so stopping at a repeated key
     /// would cost one commit for each entity.
-    fn take(&self) -> (Vec<Operation>, Vec<Completion>) {
+    fn take(&self, shard: usize) -> (Vec<Operation>, Vec<Completion>) {
         let (mut operations, mut completions, mut keys, mut bytes) = (vec![], vec![], BTreeSet::new(), 0);
         let mut skipped = 0;
         while operations.len() < COMMIT_OPERATIONS_MAX && bytes < BATCH_BYTES {
-            let Some(source) = self.remove_with_new_key(&mut keys, &mut skipped) else { break };
-            self.length.fetch_sub(1, Relaxed);
+            let Some(source) = self.remove_with_new_key(shard, &mut keys, &mut skipped) else { break };
             let key = Arc::clone(source.key());
             let Some((action, complete)) = source.take() else { continue };
             if let Action::Write(_, write) = &action {
@@ -120,61 +126,68 @@ impl Queue {
     /// Removes the first source after the `skipped` ones whose key is not in `keys`, and updates both.
     fn remove_with_new_key(
         &self,
+        shard: usize,
         keys: &mut BTreeSet<Arc<str>>,
         skipped: &mut usize,
     ) -> Option<Arc<dyn Source>> {
-        let mut waiting = self.waiting.lock();
-        let waiting = waiting.as_mut()?;
-        while !keys.insert(Arc::clone(waiting.get(*skipped)?.key())) {
+        let Waiting { sources, length, .. } = &mut self.shards.lock()[shard];
+        while !keys.insert(Arc::clone(sources.get(*skipped)?.key())) {
             *skipped += 1;
         }
-        waiting.remove(*skipped)
+        length.fetch_sub(1, Relaxed);
+        sources.remove(*skipped)
     }
 
     /// Whether a delay would enlarge the next commit, and hold up no other entity.
-    fn is_worth_delaying(&self) -> bool {
-        let only = match &*self.waiting.lock() {
-            Some(waiting) if waiting.len() == 1 => Arc::clone(&waiting[0]),
+    fn is_worth_delaying(&self, shard: usize) -> bool {
+        let only = match &self.shards.lock()[shard].sources {
+            sources if sources.len() == 1 => Arc::clone(&sources[0]),
             _ => return false,
         };
         only.is_growing()
     }
-
-    fn is_empty(&self) -> bool {
-        self.waiting.lock().as_ref().is_none_or(VecDeque::is_empty)
-    }
 }
 
 impl Writer<'_> {
-    /// Awaits `preparation` before the first write of an entity.
-    pub(super) async fn run(
-        self,
+    /// Awaits `prepare` once, before the first write of an entity.
+    pub(super) async fn run<F: Future<Output = ()>>(self, prepare: impl Fn() -> F) -> Infallible {
+        let prepared = OnceCell::new();
+        shards::run_each(self.shards, |shard, table| {
+            self.write(shard, table, || prepared.get_or_init(&prepare))
+        })
+        .await
+    }
+
+    async fn write<F: Future>(
+        &self,
+        shard: usize,
         table: &dyn Table,
-        status: &StoreStatus,
-        preparation: impl Future<Output = ()>,
+        prepare: impl FnOnce() -> F,
     ) -> Infallible {
-        let mut preparation = Some(preparation);
+        let Self { queue, status, .. } = *self;
+        let added = Arc::clone(&queue.shards.lock()[shard].added);
+        let mut prepare = Some(prepare);
         loop {
-            while self.0.is_empty() {
-                self.0.added.notified().await;
+            while queue.shards.lock()[shard].sources.is_empty() {
+                added.notified().await;
             }
-            while self.0.is_worth_delaying() {
+            while queue.is_worth_delaying(shard) {
                 sleep(BURST_CHECK).await;
             }
-            let _pass = self.0.barrier.pass().await;
-            let (operations, completions) = self.0.take();
+            let _pass = queue.barrier.pass().await;
+            let (operations, completions) = queue.take(shard);
             if operations.is_empty() {
                 continue;
             }
             let is_write = |operation: &&Operation| matches!(operation.action, Action::Write(..));
             let writes = operations.iter().filter(is_write).count();
-            status.begin_commit(operations.len());
+            status.begin_commit(shard, operations.len());
             let has_entity = || operations.iter().filter(is_write).any(|it| &*it.key != MARKER_KEY);
-            if let Some(preparation) = preparation.take_if(|_| has_entity()) {
-                preparation.await;
+            if let Some(prepare) = prepare.take_if(|_| has_entity()) {
+                prepare().await;
             }
             let committed = table.commit(operations).await;
-            status.end_commit(committed.as_ref().map(|_| writes).map_err(ToString::to_string));
+            status.end_commit(shard, committed.as_ref().map(|_| writes).map_err(ToString::to_string));
             match committed {
                 Ok(results) => completions.into_iter().zip(results).for_each(|(done, it)| done(Ok(it))),
                 Err(_recorded) => completions.into_iter().for_each(|done| done(Err(StoreError::withheld()))),
@@ -187,9 +200,11 @@ impl Writer<'_> {
 
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
-        let waiting = self.0.waiting.lock().take();
-        self.0.length.store(0, Relaxed);
-        waiting.into_iter().flatten().for_each(|source| drop(source.take()));
+        let shards = std::mem::take(&mut *self.queue.shards.lock());
+        for Waiting { sources, length, .. } in shards {
+            length.store(0, Relaxed);
+            sources.into_iter().for_each(|source| drop(source.take()));
+        }
     }
 }
 

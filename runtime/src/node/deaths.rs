@@ -18,6 +18,9 @@ impl NodeInner {
     /// Updates the dead nodes after a directory change.
     pub(super) fn track_deaths(&self, change: &Change) {
         let dead = &self.diagnostics().dead_nodes;
+        if let Change::Joined(record) | Change::Updated { after: record, .. } = change {
+            self.diagnostics().store_servers.lock().record(record);
+        }
         match change {
             // A draining node counts as having left, not died: it was stopping on purpose, even if its last
             // record was lost.
@@ -72,6 +75,7 @@ impl NodeInner {
     pub(crate) fn forget_dead(&self, name: &str) -> bool {
         self.history().forget_crashes(name);
         let mut was_known = self.diagnostics().dead_nodes.lock().forget(name);
+        was_known |= self.diagnostics().store_servers.lock().forget(name, &self.snapshot());
         self.parts.peer_store.change(|known| was_known |= known.mark_as_left(name));
         was_known
     }

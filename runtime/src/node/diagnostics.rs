@@ -7,6 +7,7 @@ mod dropped_packets;
 mod failed_calls;
 mod refused_peers;
 pub(crate) mod reloads;
+pub(crate) mod store_servers;
 mod unserved;
 mod warnings;
 
@@ -14,8 +15,8 @@ use parking_lot::Mutex;
 
 use self::{
     budget_alarm::BudgetAlarm, dead_nodes::DeadNodes, dropped_packets::DroppedPackets,
-    failed_calls::FailedCalls, refused_peers::RefusedPeers, reloads::Reloads, unserved::UnservedCalls,
-    warnings::Warnings,
+    failed_calls::FailedCalls, refused_peers::RefusedPeers, reloads::Reloads, store_servers::StoreServers,
+    unserved::UnservedCalls, warnings::Warnings,
 };
 
 /// Whether a problem was known before.
@@ -50,6 +51,7 @@ impl Novelty {
 #[derive(Debug, Default)]
 pub(crate) struct Diagnostics {
     pub(crate) dead_nodes: Mutex<DeadNodes>,
+    pub(crate) store_servers: Mutex<StoreServers>,
     pub(crate) dropped_packets: Mutex<DroppedPackets>,
     pub(crate) refused_peers: RefusedPeers,
     pub(crate) unserved: UnservedCalls,

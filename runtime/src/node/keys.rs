@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 pub(super) use self::questions::{answer, answer_claim};
 use crate::{
-    call::key::{Candidate, Owners},
+    call::key::{Candidate, Owners, VersionShare},
     collections::CollectByInsert,
     node::NodeInner,
     service::{Answered, Instance, Instances, KeyHost, Member, WaitGraph},
@@ -28,8 +28,24 @@ const INTERVALS_ALONE: u32 = 5;
 impl NodeInner {
     /// Returns the assignment of a service's keys to its instances.
     pub(crate) fn key_owners(&self, snapshot: &Snapshot, service: &str) -> Owners {
-        let candidates = snapshot.endpoints(service).iter().filter_map(|record| candidate(record, service));
+        let policy = self.policy();
+        let split = policy.policy.split(service).filter(|_| self.all_nodes_split_keys());
+        let candidates = snapshot.endpoints(service).iter().filter_map(|record| {
+            let version = &record.service(service)?.version;
+            let share = split.and_then(|split| split.get(version)).filter(|share| **share > 0);
+            let version = share.map(|share| VersionShare::new(version, *share));
+            Some(Candidate { version, ..candidate(record, service)? })
+        });
         Owners::new(candidates, self.service(service).map(|_served_here| self.id()))
+    }
+
+    /// Callers and instances must agree on the owner of a key, so a split applies to keys only once all know how.
+    fn all_nodes_split_keys(&self) -> bool {
+        let (version, mut known) = (self.directory().version(), self.splits_keys.lock());
+        known.take_if(|(checked, _)| *checked != version);
+        let check =
+            || !self.snapshot().nodes().any(|record| self.gopher_map().predates_split_keys(record.id));
+        known.get_or_insert_with(|| (version, check())).1
     }
 
     /// Whether this node has been running long enough to assume that every node missing from its directory is
@@ -63,7 +79,7 @@ impl NodeInner {
 /// The instance of a service on the node of this record.
 fn candidate(record: &NodeRecord, service: &str) -> Option<Candidate> {
     let offered = record.service(service)?;
-    Some(Candidate { node: record.id, weight: offered.weight })
+    Some(Candidate::new(record.id, offered.weight))
 }
 
 // === impl NodeInner ===
@@ -95,8 +111,8 @@ impl KeyHost for NodeInner {
             .is_some_and(|last| last.has_left && last.incarnation == incarnation)
     }
 
-    fn directory_version(&self) -> u64 {
-        self.directory().version()
+    fn placement_version(&self) -> u64 {
+        self.directory().version().wrapping_add(self.policy().number)
     }
 
     fn instances(&self, service: &str) -> Instances {

@@ -3,7 +3,7 @@
 
 use std::{
     any::Any,
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{
@@ -395,6 +395,12 @@ impl NodeInner {
     pub(crate) fn rolled_back_stores(&self) -> BTreeMap<String, String> {
         let stores = self.services.stores.iter();
         stores.filter_map(|store| Some((store.key().clone(), store.rolled_back()?))).collect_by_insert()
+    }
+
+    /// The services whose stores have standbys that may lack confirmed writes.
+    pub(crate) fn asynchronous_stores(&self) -> BTreeSet<String> {
+        let stores = self.services.stores.iter().filter(|store| store.has_asynchronous_standbys());
+        stores.map(|store| store.key().clone()).collect_by_insert()
     }
 
     /// The endpoints of the services on this node, by name.

@@ -3,7 +3,7 @@
 use qmesh_transport::{Authority, Grant, IdentityError, Operator, Right};
 
 use crate::{
-    policy::{entry::ROOT, model::Policy},
+    policy::{entry::ROOT, model::Policy, saved::SavedPolicy},
     report::policy::Drained,
 };
 
@@ -26,6 +26,9 @@ pub enum Change {
     Renew,
     /// Starts the canaries of this policy, which may have nothing else. The file in force stays as it is.
     Start(Policy),
+    /// Adds what the mesh lacks of a saved policy. A different file stays in force, and so does a readmission or the
+    /// end of a drain. An unfinished canary returns to its first step.
+    Restore(Box<SavedPolicy>),
     /// Controls the rollout of a service.
     Rollout {
         /// The service.

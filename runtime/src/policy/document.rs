@@ -95,6 +95,11 @@ impl File {
         }
     }
 
+    /// This file with the policies of another one, and their times.
+    pub(crate) fn with_revisions_of(self, other: &Self) -> Self {
+        Self { revisions: other.revisions.clone(), written: other.written.clone(), ..self }
+    }
+
     /// Restores the previous policy.
     pub(crate) fn pop(&mut self) {
         self.revisions.remove(0);

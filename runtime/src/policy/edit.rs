@@ -1,6 +1,7 @@
 //! Turns an operator's change into entries. Pure.
 
 mod files;
+mod restores;
 mod rollouts;
 mod state;
 
@@ -28,6 +29,7 @@ impl Edit<'_> {
                 let ends = |it: &Drained| it == ended || (ended.service.is_none() && it.node == ended.node);
                 drains.into_iter().filter(ends).for_each(|drained| self.add(Value::Undrain(drained)));
             }
+            Change::Restore(saved) => self.restore(saved)?,
             Change::Start(policy) => self.start(policy)?,
             Change::Rollout { service, version, action } => {
                 self.control(service, version.as_deref(), *action)?

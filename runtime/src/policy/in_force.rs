@@ -9,7 +9,7 @@ use std::{
 use tokio::time::Instant;
 
 use crate::{
-    call::{Caller, Failure, Reason},
+    call::{Caller, Failure, Reason, released::allowed_by},
     collections::CollectByInsert,
     config::deadline_after,
     policy::{
@@ -251,8 +251,9 @@ impl InForce {
                 conflict,
                 is_audited: *audit || rule.audit,
             });
-            let is_allowed =
-                allow.is_empty() || allow.iter().any(|rule| rule.matches(caller, service, method));
+            let find =
+                |service: &str, method: &str| allow.iter().find(|it| it.matches(caller, service, method));
+            let is_allowed = allow.is_empty() || allowed_by(service, method, find).is_some();
             denied.chain((!is_allowed).then_some(Denial { line: None, conflict, is_audited: *audit }))
         });
         denials.min_by_key(|denial| denial.is_audited)

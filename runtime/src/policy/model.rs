@@ -155,6 +155,22 @@ pub(crate) struct Ejection {
 pub(crate) struct Share(pub(crate) u32);
 
 impl Policy {
+    /// Whether each enforced `[[deny]]` of `earlier` is still here, and enforced.
+    #[must_use]
+    pub fn keeps_denials_of(&self, earlier: &Self) -> bool {
+        let own = Vec::from_iter(self.enforced_denials());
+        earlier.enforced_denials().all(|Scope { callers, calls, .. }| {
+            own.iter().any(|it| {
+                callers.iter().all(|caller| it.callers.contains(caller))
+                    && calls.iter().all(|call| it.calls.contains(call))
+            })
+        })
+    }
+
+    fn enforced_denials(&self) -> impl Iterator<Item = &Scope> {
+        self.deny.iter().filter(|rule| !self.audit && !rule.audit).map(|rule| &rule.scope)
+    }
+
     /// The text of the file.
     #[must_use]
     pub fn source(&self) -> &str {

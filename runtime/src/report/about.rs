@@ -1,6 +1,6 @@
 //! A node's status report, which is used to diagnose a mesh.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -145,6 +145,13 @@ pub struct About {
     /// The ids of the stores that are older copies, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) rolled_back_stores: BTreeMap<String, String>,
+    /// The services whose stores have standbys that may lack confirmed writes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) asynchronous_stores: BTreeSet<String>,
+    /// The services with stored data that the node has seen, and that no node serves now. Each has the name of the
+    /// node that served it last, until that is [forgotten](crate::Node::forget).
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub absent_stores: BTreeMap<String, String>,
     /// The node's traffic policy. `None` if its version does not support policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) policy: Option<NodePolicy>,
@@ -180,6 +187,12 @@ impl About {
     pub fn services_with_stores(&self) -> impl Iterator<Item = &str> {
         let others = self.unusable_stores.keys().filter(|service| !self.stores.contains_key(*service));
         self.stores.keys().chain(others).map(String::as_str)
+    }
+
+    /// Whether the node spreads the state of a durable service over several databases.
+    #[must_use]
+    pub fn has_shards(&self, service: &str) -> bool {
+        self.stores.get(service).is_some_and(|store| store.is_sharded)
     }
 
     /// The durable services that an operator has paused.

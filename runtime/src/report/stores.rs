@@ -46,6 +46,8 @@ pub(crate) struct StoreReport {
     /// Some entities with a reminder whose job has not finished long after its time.
     pub(crate) overdue: BTreeMap<String, String>,
     pub(crate) is_paused: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_sharded: bool,
     /// The indexes that some records lack.
     pub(crate) incomplete_indexes: Vec<String>,
     /// Some entities for which an index fails, so that a backfill cannot end, with the reasons.

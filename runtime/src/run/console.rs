@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use clap::Args;
+use clap::{ArgAction, Args};
 
 use crate::{
     console::{Console, ConsoleError, OpenConsole},
@@ -30,6 +30,11 @@ pub struct ConsoleArgs {
     /// browser's Host header (nginx: proxy_set_header Host $http_host;).
     #[arg(long, value_name = "FILE", value_parser = paths::parser())]
     console_token_file: Option<PathBuf>,
+    /// Let a console without a token delete stored entities (default: only in `qmesh dev` and `qmesh up`).
+    #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(hide_possible_values = true, value_name = "BOOL")]
+    console_deletes: Option<bool>,
 }
 
 /// Where the console is served. `Disabled` is an explicit `false`, which overrides a value from a
@@ -67,13 +72,29 @@ impl ConsoleArgs {
             Some(ConsoleAddress::Disabled) | None => return Ok(None),
         };
         let mut console = Console::at(address);
+        if self.console_deletes == Some(true) {
+            console = console.allow_deletes();
+        }
         if let Some(file) = &self.console_token_file {
+            if self.console_deletes == Some(false) {
+                let why = "--console-deletes=false has no effect on a console with a token";
+                return Err(
+                    ProgramError::usage(why).hint("deny `client/console` the calls `state.*/*` in a rule")
+                );
+            }
             let token = encoding::read_file(file).map_err(|error| {
                 ProgramError::failed(format!("cannot read the token in {}: {error}", file.display()))
             })?;
             console = console.token(token.trim());
         }
         console.check().map(|()| Some(console)).map_err(to_program_error)
+    }
+
+    /// Lets the console delete stored state, unless the arguments decide that.
+    #[must_use]
+    pub fn for_development(mut self) -> Self {
+        self.console_deletes.get_or_insert(true);
+        self
     }
 
     /// Enables the console on a free local port, unless the arguments already configure it.

@@ -53,8 +53,8 @@ pub(crate) trait KeyHost: Send + Sync {
     fn members(&self, service: &str) -> BTreeMap<NodeId, Member>;
     /// Whether this incarnation of a node has left gracefully.
     fn has_left(&self, node: NodeId, incarnation: u64) -> bool;
-    /// Increases with each change of the directory.
-    fn directory_version(&self) -> u64;
+    /// Increases with each change of the directory or of the policy.
+    fn placement_version(&self) -> u64;
     fn instances(&self, service: &str) -> Instances;
     /// Whether the instance's node is still running, according to the directory.
     fn is_node_running(&self, instance: &Instance) -> bool;
@@ -123,7 +123,7 @@ struct ClaimPermit<'a>(&'a AtomicUsize);
 
 impl Keys {
     pub(crate) fn new(service: Arc<str>, host: Arc<dyn KeyHost>) -> Self {
-        let table_version = host.directory_version();
+        let table_version = host.placement_version();
         let table = KeyTable::new(host.instances(&service));
         Self {
             service,
@@ -286,7 +286,7 @@ impl Keys {
     /// Locks the table and updates it from the current directory.
     fn table(&self) -> MutexGuard<'_, VersionedTable> {
         let mut table = self.table.lock();
-        let version = self.host.directory_version();
+        let version = self.host.placement_version();
         if table.table_version != version {
             table.table_version = version;
             table

@@ -28,6 +28,7 @@ struct Inner {
     /// The id of a store that is an older copy. The node stays ready.
     rolled_back: Option<String>,
     has_written: bool,
+    has_asynchronous_standbys: bool,
     /// A problem that the service has found itself.
     problem: Option<&'static str>,
     checking_since: Option<Instant>,
@@ -73,6 +74,14 @@ impl StoreHealth {
     /// Returns whether the store was rolled back before.
     pub(crate) fn set_rolled_back(&self, id: Option<String>) -> bool {
         std::mem::replace(&mut self.0.lock().rolled_back, id).is_some()
+    }
+
+    pub(crate) fn has_asynchronous_standbys(&self) -> bool {
+        self.0.lock().has_asynchronous_standbys
+    }
+
+    pub(crate) fn set_asynchronous_standbys(&self, has_any: bool) {
+        self.0.lock().has_asynchronous_standbys = has_any;
     }
 
     /// Whether a write has succeeded since the last call.

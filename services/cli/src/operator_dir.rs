@@ -24,11 +24,14 @@ pub(crate) struct OperatorDir {
     path: PathBuf,
     /// The start of the names of this mesh's policy files.
     prefix: String,
+    /// The copy of the last file that was applied from here.
+    applied: PathBuf,
 }
 
 impl OperatorDir {
     pub(crate) fn new(path: &Path, mesh: &str) -> Self {
-        Self { path: path.to_owned(), prefix: format!("last-policy-{mesh}@") }
+        let applied = path.join(format!("applied-policy-{mesh}.toml"));
+        Self { path: path.to_owned(), prefix: format!("last-policy-{mesh}@"), applied }
     }
 
     /// Keeps a copy of the policy that `node` has reported, if it is newer than the last copy, or if the
@@ -47,6 +50,9 @@ impl OperatorDir {
 
     fn write(&self, status: &PolicyStatus, is_applied: bool) -> io::Result<()> {
         let mut earlier = self.policies()?;
+        if is_applied {
+            files::write(&self.applied, &status.source, Access::DirectoryOwner)?;
+        }
         let is_newer =
             |(number, file): (&u64, &PathBuf)| *number < status.number && !lacks(status, *number, file);
         if !is_applied && (status.number == 0 || !earlier.last_key_value().is_none_or(is_newer)) {
@@ -68,6 +74,12 @@ impl OperatorDir {
             Some((number, entry.path()))
         };
         fs::read_dir(&self.path)?.filter_map(|entry| entry.map(numbered).transpose()).collect()
+    }
+
+    /// Whether the file in force differs from the last one that was applied from here, or else seen from here.
+    pub(crate) fn knows_other_file(&self, status: &PolicyStatus) -> bool {
+        let seen = || fs::read_to_string(self.policies().ok()?.pop_last()?.1).ok();
+        fs::read_to_string(&self.applied).ok().or_else(seen).is_some_and(|source| source != status.source)
     }
 
     /// Reports a mesh whose `newest` policy is older than the copy here, or whose `status` lacks its file.

@@ -1,11 +1,13 @@
 //! An output file or directory that is private, and appears only once it is complete.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use qmesh::files::{self, Access, Draft};
 use qmesh_services::store::Embedded;
 use qmesh_terminal::{exit::Problem, text};
 use tempfile::TempDir;
+
+const TEMPORARY_PREFIX: &str = ".qmesh-export-";
 
 /// Creates a private temporary file next to `file`. It is removed on drop.
 pub(crate) fn create_temporary(file: &Path, force: bool) -> Result<Draft, Problem> {
@@ -41,8 +43,21 @@ pub(crate) fn create_temporary_directory(directory: &Path) -> Result<TempDir, Pr
     }
     #[cfg(unix)]
     builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-    let created = builder.prefix(".qmesh-export-").tempdir_in(parent_directory(directory));
+    let created = builder.prefix(TEMPORARY_PREFIX).tempdir_in(parent_directory(directory));
     created.map_err(|why| Problem::usage(format!("{name} cannot be written: {why}")))
+}
+
+/// The temporary directories of other commands beside `own`. A killed command leaves one.
+pub(crate) fn other_temporary_directories(own: &TempDir) -> std::io::Result<Vec<PathBuf>> {
+    let mut others = Vec::new();
+    for entry in parent_directory(own.path()).read_dir()? {
+        let (entry, own_name) = (entry?, own.path().file_name());
+        let name = entry.file_name();
+        if name.to_string_lossy().starts_with(TEMPORARY_PREFIX) && own_name != Some(&name) {
+            others.push(entry.path());
+        }
+    }
+    Ok(others)
 }
 
 /// Syncs the temporary directory and its files, and renames it to `directory`.

@@ -46,6 +46,7 @@ use qmesh::{
 };
 
 use self::ledger::{Ledger, Part, Whole};
+pub use self::process::memory_limit;
 pub use self::{
     account::{Account, Reservation, STALL_GRACE, STALLED_STREAM_BYTES},
     buffer::Buffer,
@@ -178,7 +179,7 @@ impl Budget {
 }
 
 fn default_bytes() -> usize {
-    process::memory_limit().map_or(FALLBACK_BUDGET_BYTES, |limit| {
+    memory_limit().map_or(FALLBACK_BUDGET_BYTES, |limit| {
         usize::try_from(limit / MEMORY_LIMIT_DIVISOR).unwrap_or(1 << 31)
     })
 }

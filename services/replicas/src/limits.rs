@@ -2,7 +2,7 @@
 
 mod depth;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use serde::Serialize;
 
@@ -27,6 +27,12 @@ pub const UPDATE_BYTES_MAX: usize = 32 << 20;
 pub(crate) const WHOLE_UPDATE_BYTES_MAX: usize = 3 << 20;
 /// The size of the pieces in which snapshots are sent and stored.
 pub(crate) const PIECE_BYTES: usize = 512 << 10;
+
+/// Lowers a limit to a quarter of the process's memory.
+pub(crate) fn within_memory(bytes: u64) -> u64 {
+    static MEMORY: LazyLock<Option<u64>> = LazyLock::new(qmesh_ingress::budget::memory_limit);
+    MEMORY.map_or(bytes, |memory| bytes.min(memory / 4))
+}
 
 pub(crate) fn check_name(name: &str) -> Result<(), Error> {
     if (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control) {

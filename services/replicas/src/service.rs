@@ -11,6 +11,7 @@ use crate::{
     census::Kind,
     front::{self, changes::Sources},
     inspect::{self, Stores},
+    limits,
     owner::{self, Settings},
 };
 
@@ -37,7 +38,12 @@ impl<S: Store + Clone> ReplicaService<S> {
         let access = Access { right: Arc::new(|_, _| Right::Write), needs_grant: false };
         Self {
             store,
-            settings: Settings { access, memory_max: OWNED_BYTES_MAX },
+            settings: Settings {
+                access,
+                memory_max: limits::within_memory(OWNED_BYTES_MAX as u64)
+                    .try_into()
+                    .unwrap_or(OWNED_BYTES_MAX),
+            },
             authorizer: None,
             has_rights: false,
         }
@@ -86,7 +92,8 @@ impl<S: Store + Clone> ReplicaService<S> {
         self
     }
 
-    /// Limits the estimated memory of the open names that this instance owns (default 1 GiB). Beyond it, further
+    /// Limits the estimated memory of the open names that this instance owns (default 1 GiB, or a quarter of the
+    /// process's memory if that is less). Beyond it, further
     /// names do not open, and open ones do not grow.
     pub const fn memory_max(mut self, bytes: usize) -> Self {
         self.settings.memory_max = bytes;

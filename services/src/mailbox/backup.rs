@@ -33,6 +33,7 @@ mod format;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
 mod import;
+mod incremental;
 mod protocol;
 mod read;
 mod record;
@@ -57,7 +58,7 @@ pub use self::{
 /// Lets the CLI reach instances over its own connections. Not a stable interface.
 #[doc(hidden)]
 pub mod __cli {
-    pub use super::{protocol::*, transport::Transport};
+    pub use super::{incremental::Spool, protocol::*, transport::Transport};
 }
 
 /// The name of the service that each instance runs beside [`mailbox.Mailbox`](super::SERVICE).

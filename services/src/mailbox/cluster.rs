@@ -213,7 +213,7 @@ impl Instance {
             if !self.with(|state| state.members.is_live(&owner)) {
                 return false;
             }
-            let moved = self.hand_over(&mailbox, &owner).await;
+            let moved = self.hand_over(&mailbox, &owner, true).await;
             moved.inspect_err(|error| tracing::debug!(target: "qmesh::mailbox", mailbox, owner, %error, "the mailbox has not moved")).is_ok()
         });
         let has_moved =

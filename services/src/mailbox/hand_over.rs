@@ -22,8 +22,13 @@ use crate::mailbox::{
 const ROWS_BYTES_MAX: usize = 32 << 20;
 
 impl Instance {
-    /// Hands all rows of a mailbox to its owner.
-    pub(super) async fn hand_over(&self, mailbox: &str, owner: &str) -> Result<(), MailboxError> {
+    /// Hands all rows of a mailbox to its owner. For `can_wait`, see [`Meeting`].
+    pub(super) async fn hand_over(
+        &self,
+        mailbox: &str,
+        owner: &str,
+        can_wait: bool,
+    ) -> Result<(), MailboxError> {
         let handover_lock =
             self.with(|state| state.mailboxes.get(mailbox).map(|queues| Arc::clone(&queues.handover_lock)));
         let _handover_guard = match &handover_lock {
@@ -40,6 +45,7 @@ impl Instance {
                 // means that this instance held the whole mailbox. Without rows, it means that the owner now
                 // does.
                 let (mut membership, mut seqs_to_move) = (state.members.list(), Vec::new());
+                membership.can_wait = can_wait;
                 if state.has_rows(mailbox) {
                     membership.is_whole = state.begin_transfer_out(mailbox, owner);
                     seqs_to_move = state.step(mailbox, self.now(), |queues, ctx| {
@@ -106,6 +112,10 @@ impl Instance {
             state.check_store()?;
             if state.members.owner(mailbox) != Some(&state.name) {
                 return Err(MailboxError::Moving);
+            }
+            // A mailbox works only at its owner, so one that is in use or has begun to move must get here.
+            if membership.can_wait && membership.is_whole && !rows.is_empty() && !state.has_rows(mailbox) {
+                state.check_capacity(0)?;
             }
             state.members.record_has_rows(holder, membership, mailbox, !rows.is_empty());
             if rows.is_empty() {

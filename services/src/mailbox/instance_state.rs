@@ -67,6 +67,8 @@ pub(super) struct InstanceState {
     weight: usize,
     /// The highest [`Seq::at`] assigned or loaded so far.
     last_at: u64,
+    /// Changes whenever a mailbox may get rows that precede its last one. It starts at a random number.
+    pub(super) order_epoch: u64,
     pub(super) counts: Counts,
     /// The free disk space that the store last reported.
     pub(super) free_bytes: Option<u64>,
@@ -132,6 +134,7 @@ impl InstanceState {
             is_step_unsaved: false,
             weight: 0,
             last_at: 0,
+            order_epoch: rand::random(),
             counts: Counts::default(),
             free_bytes: None,
             unstored_bytes: 0,
@@ -356,6 +359,7 @@ impl InstanceState {
         self.check_disk(bytes)?;
         self.count_unstored_bytes(bytes);
         self.order_after(&rows);
+        self.order_epoch = self.order_epoch.wrapping_add(1);
         self.step(mailbox, now, |queues, ctx| rows.into_iter().for_each(|row| queues.import(row, ctx)));
         Ok(())
     }

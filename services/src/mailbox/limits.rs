@@ -8,6 +8,11 @@ use qmesh::Backoff;
 /// window, the node does not start.
 pub(super) const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
 
+/// The default of [`Limits::rows`] with enough memory.
+const DEFAULT_ROWS_MAX: usize = 10_000_000;
+/// The most memory that one counted message takes, which is that of twenty ids.
+const ROW_MEMORY_BYTES: u64 = 920;
+
 /// The limits for all mailboxes of one instance. Start from the default and change fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -27,7 +32,7 @@ pub struct Limits {
     /// Maximum mailboxes per instance. Default 100,000.
     pub mailboxes: usize,
     /// Maximum messages per instance. Twenty deduplication ids of deleted messages count as one message. Default
-    /// 10,000,000.
+    /// 10,000,000, or as many as fit into half of the process's memory: about 1,100,000 with 2 GiB.
     pub rows: usize,
     /// The deduplication window, within which a repeated send of the same id stores nothing. At least 30 s.
     /// Default 10 min.
@@ -60,6 +65,11 @@ impl Limits {
     }
 }
 
+fn rows_for(memory_bytes: Option<u64>) -> usize {
+    let fitting = memory_bytes.and_then(|bytes| usize::try_from(bytes / 2 / ROW_MEMORY_BYTES).ok());
+    fitting.unwrap_or(usize::MAX).min(DEFAULT_ROWS_MAX)
+}
+
 pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
@@ -76,7 +86,7 @@ impl Default for Limits {
             dead_messages: 1_000_000,
             dead_bytes: 1 << 30,
             mailboxes: 100_000,
-            rows: 10_000_000,
+            rows: rows_for(qmesh_ingress::budget::memory_limit()),
             deduplication: Duration::from_secs(10 * 60),
             disk_reserve: 64 << 20,
             attempts: 5,
@@ -84,5 +94,15 @@ impl Default for Limits {
             longest_pause: Duration::from_secs(300),
             time_to_live: Duration::from_secs(14 * 24 * 60 * 60),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_number_of_rows_fits_the_memory() {
+        assert_eq!([Some(2 << 30), Some(64 << 30), None].map(rows_for), [1_167_110, 10_000_000, 10_000_000]);
     }
 }

@@ -65,6 +65,9 @@ pub struct Meeting {
     /// mailbox until now. If the transfer has no rows: whether the receiver now holds the whole mailbox.
     #[serde(default)]
     pub(super) is_whole: bool,
+    /// Used only in a handover: whether no call waits for the mailbox, so that a full receiver may decline it.
+    #[serde(default)]
+    pub(super) can_wait: bool,
 }
 
 /// One instance's view of the members.

@@ -28,6 +28,9 @@ impl Instance {
             Some(record) => (Some(record.id), self.check_identity(record).await.map_err(StoreError::new)?),
             None => (None, None),
         };
+        let has_moved =
+            earlier.as_ref().zip(record.as_ref()).is_some_and(|(it, now)| it.has_other_address_than(now));
+        let earlier = earlier.map(|earlier| earlier.id);
         let store = &mut **self.store.lock().await;
         let is_lost = if store.is_shared() {
             self.peers_report_lost_store(id).await?.unwrap_or_else(|| earlier.is_some() && earlier != id)
@@ -42,7 +45,10 @@ impl Instance {
             self.with(InstanceState::mark_legacy_partial_mailboxes);
             false
         };
-        let awaits_import = record.as_ref().is_some_and(|record| self.may_have_lost_setting(record));
+        let is_new_database = is_lost && has_moved && store.mailboxes().await?.is_empty();
+        let is_lost = is_lost && !is_new_database;
+        let awaits_import =
+            is_new_database || record.as_ref().is_some_and(|it| self.may_have_lost_setting(it));
         self.with(|state| {
             (state.store, state.has_lost_database, state.awaits_import) =
                 (record.clone(), is_lost, awaits_import);
@@ -56,7 +62,7 @@ impl Instance {
         }
     }
 
-    /// Starts to serve from a database that replaces a lost one, or from a file that awaits an import. Returns
+    /// Starts to serve from a database that replaces a lost one, or from a store that awaits an import. Returns
     /// whether the instance had either.
     pub(super) async fn accept_store(&self) -> Result<bool, MailboxError> {
         let unaccepted =
@@ -85,7 +91,10 @@ impl Instance {
     }
 
     /// Refuses the store of another mesh. Returns the store that the node last had in the same location.
-    async fn check_identity(&self, current: &StoreRecord) -> Result<Option<StoreId>, durable::StoreError> {
+    async fn check_identity(
+        &self,
+        current: &StoreRecord,
+    ) -> Result<Option<StoreRecord>, durable::StoreError> {
         self.guard.check_owner(current, self).await?;
         let earlier = self.guard.earlier(current).await?;
         // Earlier versions kept no record, so look for their store file instead.
@@ -94,7 +103,7 @@ impl Instance {
         if earlier.is_none() && current.is_database() && has_file() {
             self.guard.warn_of_move("");
         }
-        Ok(earlier.filter(|earlier| earlier.location == current.location).map(|earlier| earlier.id))
+        Ok(earlier.filter(|earlier| earlier.location == current.location))
     }
 
     /// Whether every other instance on this shared store reports it as a replacement for a lost store. `None`
@@ -215,6 +224,7 @@ impl Owned for Instance {
                 return Ok(None);
             }
             let owner = self.timed(store.swap_owner(expected, new)).await;
+            self.guard.set_asynchronous_standbys(store.has_asynchronous_standbys());
             owner.inspect_err(|why| self.fail(why)).map_err(durable::StoreError::new)
         })
     }

@@ -578,7 +578,7 @@ impl Mailbox for Handler {
     async fn claim(&self, cx: &Context, meeting: Meeting, mailbox: String) -> Result<(), MailboxError> {
         let owner = self.instance().instances.caller(cx)?;
         self.instance().with(|state| state.merge_members(&meeting))?;
-        self.instance().hand_over(Name::parse(&mailbox)?.mailbox, owner).await
+        self.instance().hand_over(Name::parse(&mailbox)?.mailbox, owner, false).await
     }
 
     async fn take(

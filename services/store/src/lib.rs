@@ -40,6 +40,8 @@ pub mod fuzzing;
 pub mod mailbox;
 #[cfg(feature = "postgres")]
 mod postgres;
+#[cfg(feature = "postgres")]
+mod sharded;
 #[doc(hidden)]
 pub mod sorted;
 #[cfg(any(test, feature = "__testing"))]

@@ -48,6 +48,11 @@ pub trait Store: Send + 'static {
         Ok(None)
     }
 
+    /// Like [`qmesh::durable::Table::has_asynchronous_standbys`].
+    fn has_asynchronous_standbys(&self) -> bool {
+        false
+    }
+
     /// Whether the next start would not find the last batch, as when the file was deleted or replaced. The
     /// service then confirms no change, but still reads, so that an export can save the rows.
     fn is_detached(&self) -> bool {
@@ -68,7 +73,8 @@ pub trait Store: Send + 'static {
         if after.is_none() { self.load(mailbox).await } else { Ok(Vec::new()) }
     }
 
-    /// Applies a batch's changes atomically and in order, then performs its reads.
+    /// Applies a batch's changes atomically and in order, then performs its reads. With shards, the changes of each
+    /// mailbox are atomic.
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError>;
 
     /// Syncs and closes the store.

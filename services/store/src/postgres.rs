@@ -6,9 +6,10 @@
 //! - [`dialer`] finds a writable server, with [`tls`] and [`passfile`]
 //! - [`connection`] commits, and prepares statements unless there is a [`pooler`]
 //! - [`link`] runs and retries all transactions
+//! - [`shards`] checks that a database is the right shard, and its only current copy
 //! - [`tables`] creates or checks the tables, and reads the identity of the store
 //! - [`session`] commits each transaction of mailboxes once
-//! - [`rows`] has the statements of these transactions
+//! - [`rows`] has the statements of these transactions, and [`mailboxes`] runs them
 //! - [`state`] keeps durable entities, in tables of its own
 
 mod connection;
@@ -17,12 +18,14 @@ mod failure;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
 mod link;
+mod mailboxes;
 mod parameters;
 mod passfile;
 mod pooler;
 mod rows;
 mod session;
 mod settings;
+mod shards;
 mod state;
 mod tables;
 mod tls;
@@ -30,19 +33,31 @@ mod tls;
 use std::{ffi::OsString, fmt, path::Path, sync::Arc};
 
 use async_trait::async_trait;
+use futures_util::future::join_all;
+use qmesh::{durable::shard_of, server::TaskGroup};
 
-use self::{link::Link, parameters::Parameters, session::Session, settings::Settings};
-use crate::mailbox::{Applied, Batch, Row, Seq, Store, StoreError};
+use self::{
+    link::{Link, Options},
+    mailboxes::Database,
+    parameters::Parameters,
+    settings::Settings,
+};
+use crate::{
+    format::id_of_shards,
+    mailbox::{Applied, Batch, Row, Seq, Store, StoreError},
+    sharded::{Part, divide, reunite},
+};
 
 /// A store in a PostgreSQL database. All instances use the same database, and any instance can take over the
 /// mailboxes of an instance that stops.
 ///
 /// It reconnects automatically to the first host that accepts writes.
+///
+/// With the parameter `shards`, it spreads entities and mailboxes over several databases, whose numbers replace
+/// `{shard}`: `postgres://db1,db2/shop_{shard}?shards=8`.
 pub struct Postgres {
-    link: Arc<Link>,
-    /// The identity found on the first open. Later opens must find the same identity.
-    id: Option<u64>,
-    session: Option<Session>,
+    /// One for each shard.
+    databases: Vec<Database>,
 }
 
 // === impl Postgres ===
@@ -78,14 +93,24 @@ impl Postgres {
         variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
     ) -> Result<Self, StoreError> {
         let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-        let settings = Parameters::read(url, &variables).and_then(|parameters| Settings::new(&parameters));
-        let settings = settings.map_err(|why| StoreError::new(format!("PostgreSQL: {why}")))?;
-        Ok(Self { link: Arc::new(Link::new(Arc::new(settings))), id: None, session: None })
+        let shards = Parameters::read(url, &variables).and_then(|parameters| Settings::of_all(&parameters));
+        let shards = shards.map_err(|why| StoreError::new(format!("PostgreSQL: {why}")))?;
+        let tasks = TaskGroup::default();
+        let database = |settings| Database::new(Link::new(Arc::new(settings), tasks.clone()));
+        Ok(Self { databases: shards.into_iter().map(database).collect() })
     }
 
-    fn session(&mut self) -> Result<&mut Session, StoreError> {
-        self.session.as_mut().ok_or_else(|| StoreError::new("the store is closed"))
+    fn database_of(&mut self, mailbox: &str) -> &mut Database {
+        let shard = shard_of(mailbox, self.databases.len());
+        &mut self.databases[shard]
     }
+}
+
+/// Awaits the operations of all shards, since none may be cancelled halfway.
+async fn on_all<T>(
+    operations: Vec<impl Future<Output = Result<T, StoreError>>>,
+) -> Result<Vec<T>, StoreError> {
+    join_all(operations).await.into_iter().collect()
 }
 
 #[async_trait]
@@ -94,46 +119,37 @@ impl Store for Postgres {
         true
     }
 
-    fn task_group(&self) -> Option<qmesh::server::TaskGroup> {
-        Some(self.link.tasks.clone())
+    fn task_group(&self) -> Option<TaskGroup> {
+        Some(self.databases[0].link.tasks.clone())
     }
 
     async fn open(&mut self, _folder: Option<&Path>) -> Result<(), StoreError> {
-        let session = Box::pin(Session::open(Arc::clone(&self.link), self.id)).await?;
-        if self.id.is_none() {
-            self.link.warn_if_unsafe();
-        }
-        self.id = Some(session.id);
-        // Check that the previous session's commits survived. The instance reloads its mailboxes anyway, so
-        // this log line is the only sign of commits lost in an outage.
-        if let Some(mut earlier) = self.session.replace(session)
-            && let Err(why) = Box::pin(earlier.check_commits()).await
-        {
-            tracing::error!(%why, "the database differs from what this node last wrote");
-        }
-        Ok(())
+        let links = Vec::from_iter(self.databases.iter().map(|database| Arc::clone(&database.link)));
+        Box::pin(shards::open(&links, Options::OPEN)).await?;
+        on_all(self.databases.iter_mut().map(Database::open).collect()).await.map(drop)
     }
 
     fn id(&self) -> Option<u64> {
-        self.id
+        match &self.databases.iter().map(|database| database.id).collect::<Option<Vec<_>>>()?[..] {
+            [only] => Some(*only),
+            shards => Some(id_of_shards(shards)),
+        }
+    }
+
+    fn has_asynchronous_standbys(&self) -> bool {
+        self.databases.iter().any(|database| database.link.has_asynchronous_standbys())
     }
 
     async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
-        let session = self.session()?;
-        if new != expected {
-            session
-                .commit(
-                    true,
-                    |_| async { Ok(()) },
-                    |connection, ()| tables::swap_owner(connection, expected, new),
-                )
-                .await?;
-        }
-        session.commit(true, tables::owner, |_, _| async { Ok(()) }).await.map(Some)
+        self.databases[0].swap_owner(expected, new).await.map(Some)
     }
 
     async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError> {
-        self.session()?.commit(true, rows::names, |connection, _| rows::forget_empty(connection)).await
+        let mut names = on_all(self.databases.iter_mut().map(Database::mailboxes).collect()).await?.concat();
+        if self.databases.len() > 1 {
+            names.sort_unstable();
+        }
+        Ok(names)
     }
 
     async fn load(&mut self, mailbox: &str) -> Result<Vec<Row>, StoreError> {
@@ -149,37 +165,32 @@ impl Store for Postgres {
     }
 
     async fn load_page(&mut self, mailbox: &str, after: Option<Seq>) -> Result<Vec<Row>, StoreError> {
-        let session = self.session()?;
-        let holder = session.holder;
-        if after.is_none() {
-            session
-                .commit(true, |_| async { Ok(()) }, |connection, ()| rows::take(connection, holder, mailbox))
-                .await?;
-        }
-        Ok(rows::page(session, mailbox, after).await?)
+        self.database_of(mailbox).load_page(mailbox, after).await
     }
 
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
-        let session = self.session()?;
-        if batch.changes.is_empty() && batch.reads.is_empty() {
-            return Ok(Applied::default());
+        if let [only] = &mut self.databases[..] {
+            return only.apply(batch).await;
         }
-        // Sync read-only batches too: losing a commit in a crash restarts the service, which is too costly
-        // for a read.
-        let is_synced = batch.is_synced || batch.changes.is_empty();
-        let batch = &rows::Merged::new(&batch, session.holder);
-        session
-            .commit(
-                is_synced,
-                |connection| batch.read(connection),
-                |connection, applied| batch.write(connection, applied.lost.clone()),
-            )
-            .await
+        let Batch { changes, reads, is_synced } = batch;
+        let changes = divide(changes, self.databases.len(), |(key, _)| &key.mailbox);
+        let reads = divide(reads, self.databases.len(), |key| &key.mailbox);
+        let mut applying = Vec::new();
+        for ((database, changes), Part { positions, items }) in
+            self.databases.iter_mut().zip(changes).zip(reads)
+        {
+            applying.push(async move {
+                let applied =
+                    database.apply(Batch { changes: changes.items, reads: items, is_synced }).await?;
+                Ok((Part { positions, items: applied.rows }, applied.lost))
+            });
+        }
+        let (rows, lost): (Vec<_>, Vec<_>) = on_all(applying).await?.into_iter().unzip();
+        Ok(Applied { rows: reunite(rows), lost: lost.concat(), free_bytes: None })
     }
 
     async fn close(&mut self) -> Result<(), StoreError> {
-        self.session = None;
-        self.link.close().await;
+        join_all(Vec::from_iter(self.databases.iter_mut().map(Database::close))).await;
         Ok(())
     }
 }

@@ -466,3 +466,47 @@ async fn a_backup_goes_from_a_file_to_postgres_and_back() {
     assert_eq!(bob.import(&again).await.unwrap().stored, 1505);
     assert_eq!(contents(&bob).await, before);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_later_pass_adds_the_new_messages_and_leaves_out_the_deleted_ones() {
+    let (_scene, _nodes, bob) = mesh(&["post", "north"]).await;
+    let send = async |mailbox: &str, id: &str| bob.mail.send(Message::to(mailbox, "").id(id)).await.unwrap();
+    for id in ["acked", "rejected", "waiting"] {
+        send("bob", id).await;
+    }
+    // More than a page, and more than an instance lists as remaining.
+    join_all((0..1500).map(async |number| send("bob/long", &number.to_string()).await)).await;
+    send("bob/purged", "gone").await;
+    let mut backups = Backups::new(&bob.node);
+    let mut spool = Box::pin(backups.spool(std::io::Cursor::new(Vec::new()))).await.unwrap();
+    Box::pin(backups.update(&mut spool)).await.unwrap();
+
+    let mut batch = bob.fetch_ready().await;
+    batch.remove(0).ack().await.unwrap();
+    batch.remove(0).reject("no").await.unwrap();
+    bob.mail.purge("bob/purged").await.unwrap();
+    for mailbox in ["bob", "bob/long", "bob/new"] {
+        send(mailbox, "later").await;
+    }
+    bob.mail.configure("bob/long", Settings::default().sender("node/alice")).await.unwrap();
+    // The later passes find that the lists of remaining messages have not changed.
+    for _ in 0..3 {
+        Box::pin(backups.update(&mut spool)).await.unwrap();
+    }
+    let mut backup = Vec::new();
+    assert_eq!(spool.write(&mut backup).await.unwrap(), verify(&backup[..]).await.unwrap());
+    let ids =
+        |backup| Vec::from_iter(records(backup).iter().map(|it| format!("{} {}", it["mailbox"], it["id"])));
+    assert_eq!(ids(&backup), ids(&bob.export().await.unwrap()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_later_pass_fails_if_a_mailbox_has_got_older_messages() {
+    let (_scene, _nodes, bob) = mesh(&["post"]).await;
+    bob.mail.send(Message::to("box-0", "new")).await.unwrap();
+    let mut backups = Backups::new(&bob.node);
+    let mut spool = Box::pin(backups.spool(std::io::Cursor::new(Vec::new()))).await.unwrap();
+    Box::pin(backups.update(&mut spool)).await.unwrap();
+    bob.import(&old_backup(1, 1)).await.unwrap();
+    assert!(matches!(Box::pin(backups.update(&mut spool)).await, Err(BackupError::Moved)));
+}

@@ -130,3 +130,27 @@ async fn a_drain_names_an_unavailable_member_and_finishes_when_that_returns() {
     let _south = scene.instance("south", |_| {}).await;
     wait_for_holders(&bob, &["post", "south"]).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_full_instance_takes_over_only_the_mailboxes_that_are_used() {
+    const ROWS_MAX: u64 = 10;
+    let scene = Scene::new();
+    let (_post, _small) =
+        (scene.instance("post", |_| {}).await, scene.instance("small", |limits| limits.rows = 10).await);
+    let bob = scene.user("bob").await;
+    sleep(secs(3)).await;
+    change(&scene, &bob, Change::Drain, "small").await;
+    sleep(secs(3)).await;
+    for text in ["0", "1"] {
+        send_to_all(&bob, text).await;
+    }
+    change(&scene, &bob, Change::Undrain, "small").await;
+    change(&scene, &bob, Change::Drain, "post").await;
+    sleep(secs(30)).await;
+    let reports = bob.mail.overview().await.unwrap();
+    let small = reports.iter().find(|report| report.node == "small").unwrap();
+    assert_eq!(small.mailboxes.iter().map(|row| row.messages).sum::<u64>(), ROWS_MAX);
+    for mailbox in mailboxes() {
+        assert_eq!(bob.peek(&mailbox).await.len(), 2, "{mailbox}");
+    }
+}

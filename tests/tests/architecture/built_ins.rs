@@ -7,8 +7,9 @@ use crate::{
     source::{FILES, root},
 };
 
-/// The files that read the reports of nodes that predate inspection.
-const READERS_OF_OLDER_NODES: [&str; 1] = ["runtime/src/control/diagnosis/older_mailboxes.rs"];
+/// The files that read the reports, records and rules of released versions.
+const READERS_OF_OLDER_NODES: [&str; 2] =
+    ["runtime/src/call/released.rs", "runtime/src/control/diagnosis/older_mailboxes.rs"];
 /// Words that only a built-in service needs. An actor has a mailbox too, so the singular is not among them.
 const WORDS: [&str; 7] =
     ["mailboxes", "qmesh mailbox", "dead letter", "topic", "replicas", "qmesh map", "tunnel"];

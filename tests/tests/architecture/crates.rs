@@ -387,6 +387,7 @@ const STORE: Crate = Crate {
         "encoding",
         "checksums",
         "embedded",
+        "sharded",
         "postgres",
         "configured",
         "testing",

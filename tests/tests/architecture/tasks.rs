@@ -83,6 +83,7 @@ const UNNAMED: &[(&str, usize, &str)] = &[
     ("services/src/topics/service.rs", 1, GROUPED),
     ("services/src/tunnel/forwarder.rs", 1, GROUPED),
     ("services/store/src/postgres/connection.rs", 1, GROUPED),
+    ("services/store/src/postgres/shards.rs", 1, GROUPED),
 ];
 
 fn spawns_without_name(line: &str) -> bool {

@@ -34,7 +34,7 @@ pub(crate) struct MethodPolicy {
     hedger: Option<Setting<Arc<Hedger>>>,
     /// Whether the caller may choose a version. `None` if the service has no testers.
     is_tester: Option<Setting<bool>>,
-    /// Whether there is no version to choose: see [`check_single_version`].
+    /// Whether the policy does not name the service. A tester may send the header to all services, so it then has no effect.
     ignores_version: bool,
     /// The running canary, and the nodes of its instances.
     canary: Option<(Arc<Rollout>, Vec<NodeId>)>,
@@ -117,7 +117,7 @@ impl MethodPolicy {
                 line: it.line,
                 value: it.value.iter().any(|tester| tester.matches(caller)),
             }),
-            ignores_version: rules.is_none() && check_single_version(facts.snapshot, service).is_ok(),
+            ignores_version: rules.is_none(),
             canary,
             routing: facts.routing(rules.unwrap_or(&no_rules)),
             random: Arc::clone(facts.random),
@@ -311,16 +311,6 @@ impl Steering {
         let routing = self.policy.routing.iter().filter(move |_| is_balanced);
         rules.into_iter().flatten().chain(routing.cloned())
     }
-}
-
-/// Refuses to choose among the versions of a service that the policy does not name. With one version there is
-/// nothing to choose, so a tester may send the header to all services.
-#[cold]
-pub(crate) fn check_single_version(snapshot: &Snapshot, service: &str) -> Result<(), Failure> {
-    let mut versions =
-        snapshot.endpoints(service).iter().filter_map(|record| Some(&record.service(service)?.version));
-    let first = versions.next();
-    if versions.all(|version| Some(version) == first) { Ok(()) } else { Err(not_a_tester(None)) }
 }
 
 /// Refuses a version that is meant for this one service, unlike a header, if the policy does not name the service.

@@ -9,7 +9,7 @@ use crate::{
         policy_change,
         query::{Answer, Query},
     },
-    policy::{Change, ChangeError, ChangeRequest, Policy, PolicyStatus, Remark},
+    policy::{Change, ChangeError, ChangeRequest, Policy, PolicyStatus, Remark, SavedPolicy},
     time::WallClock,
 };
 
@@ -43,6 +43,15 @@ impl ControlClient {
             Answer::PolicyStatus(status) => Ok(*status),
             _ => Err(ControlError::NoAnswer(self.node().to_owned(), TOO_OLD.to_owned())),
         }
+    }
+
+    /// Returns the policy of the connected node with its state, for a backup. `None` if it has none.
+    ///
+    /// # Errors
+    /// The node did not respond, or this client cannot verify or read its policy.
+    pub async fn saved_policy(&mut self) -> Result<Option<SavedPolicy>, ChangeError> {
+        let credentials = self.credentials.clone();
+        policy_change::save(self, &credentials, WallClock::default().now_ms()).await
     }
 
     /// Returns the names in a policy that match nothing in the mesh now, and the rules that cannot work.

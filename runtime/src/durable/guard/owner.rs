@@ -11,6 +11,8 @@ use crate::node::StateStore;
 const OWNER_ROOTS_MAX: usize = 32;
 /// The characters of a root's key id that a store records.
 const ROOT_ID_CHARACTERS: usize = 16;
+/// The number of minutes with writes that a store records.
+const SERVED_MINUTES: usize = 11;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Owner {
@@ -29,6 +31,9 @@ pub(super) struct Owner {
     /// Rises while the store is written to. Nodes of cc31c7e8 remove it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) generation: Option<u64>,
+    /// The latest minutes of Unix time in which the generation has risen, oldest first. An import removes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) served: Vec<u64>,
 }
 
 impl Owner {
@@ -58,6 +63,21 @@ impl Owner {
     /// Whether the store lacks writes that it had at the `recorded` generation.
     pub(super) fn is_older_than(&self, recorded: Option<u64>) -> bool {
         self.generation.is_some() && self.generation < recorded
+    }
+
+    pub(super) fn add_served_minute(&mut self, unix_ms: u64) {
+        let minute = unix_ms / 60_000;
+        self.served.retain(|earlier| *earlier < minute);
+        self.served.push(minute);
+        self.served.drain(..self.served.len().saturating_sub(SERVED_MINUTES));
+    }
+
+    /// The Unix time in milliseconds after which the store was written to in ten further minutes.
+    pub(super) fn served_since(&self) -> Option<u64> {
+        self.served
+            .first()
+            .filter(|_| self.served.len() >= SERVED_MINUTES)
+            .map(|it| it.saturating_mul(60_000))
     }
 
     /// Keeps the earlier roots too, for the nodes that have not followed a replacement yet.

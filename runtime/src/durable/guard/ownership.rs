@@ -65,11 +65,19 @@ impl StoreGuard {
         Box::pin(self.advance_if(id, store, true)).await;
     }
 
-    async fn advance_if(&self, id: StoreId, store: &dyn Owned, accepts_older: bool) {
+    /// The time after which the service has taken writes for about ten minutes, however often it has restarted.
+    pub(in crate::durable) async fn served_since(
+        &self,
+        store: &dyn Owned,
+    ) -> Result<Option<u64>, StoreError> {
+        Ok(store.swap("", "").await?.as_deref().and_then(Owner::parse).and_then(|it| it.served_since()))
+    }
+
+    async fn advance_if(&self, id: StoreId, store: &dyn Owned, is_import: bool) {
         if !self.was_owned.load(Relaxed) {
             return;
         }
-        let advanced = self.next_generation(id, store, accepts_older).await;
+        let advanced = self.next_generation(id, store, is_import).await;
         let changed = || {
             let record = self.record.lock().clone().filter(|it| it.id == id)?;
             let generation = record.generation.max(advanced.clone().unwrap_or_default());
@@ -86,17 +94,21 @@ impl StoreGuard {
         &self,
         id: StoreId,
         store: &dyn Owned,
-        accepts_older: bool,
+        is_import: bool,
     ) -> Result<Option<u64>, StoreError> {
         let (own, recorded) = (self.own_mesh(), self.generation_of(id));
         let stored = store.swap("", "").await?.unwrap_or_default();
         let parse = |text: &str| Owner::parse(text).filter(|it| it.is_same_mesh(&own));
-        let Some(mut owner) = parse(&stored).filter(|it| accepts_older || !it.is_older_than(recorded)) else {
+        let Some(mut owner) = parse(&stored).filter(|it| is_import || !it.is_older_than(recorded)) else {
             return Ok(None);
         };
         // The first generation is the time, so it exceeds any that an earlier version has removed.
         let before = owner.generation.unwrap_or_else(|| self.node.clock().now_ms());
         owner.generation = Some(before.max(recorded.unwrap_or(0)).saturating_add(1));
+        if is_import {
+            owner.served.clear();
+        }
+        owner.add_served_minute(self.node.clock().now_ms());
         // If another node has advanced it meanwhile, that serves as well.
         let after = store.swap(&stored, &owner.to_string()).await?.as_deref().and_then(parse);
         self.report_rollback(id, after.as_ref().is_some_and(|it| it.is_older_than(recorded)));

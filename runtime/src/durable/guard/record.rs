@@ -23,6 +23,9 @@ pub struct StoreRecord {
     pub id: StoreId,
     /// Another store in the same location is a loss, and one in another location is a change of the setting.
     pub location: String,
+    /// The hosts and the name of a database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) address: Option<String>,
     /// The latest generation that the node has given to the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) generation: Option<u64>,
@@ -40,13 +43,19 @@ impl StoreRecord {
     /// Creates a record in the latest format.
     #[must_use]
     pub const fn new(id: StoreId, location: String) -> Self {
-        Self { format: FORMAT, id, location, generation: None, is_empty: false }
+        Self { format: FORMAT, id, location, address: None, generation: None, is_empty: false }
     }
 
     /// Whether other nodes may share the store.
     #[must_use]
     pub fn is_database(&self) -> bool {
         self.location == Self::DATABASE
+    }
+
+    /// Whether both are databases, and the setting has changed between them.
+    #[must_use]
+    pub fn has_other_address_than(&self, other: &Self) -> bool {
+        self.address.as_ref().zip(other.address.as_ref()).is_some_and(|(own, others)| own != others)
     }
 
     /// Notes whether the store has no entities. In a database, other nodes may add some at any time.
@@ -58,7 +67,7 @@ impl StoreRecord {
     /// and all URLs are one location.
     pub(super) fn in_folder(id: StoreId, location: &str, folder: Option<&Path>) -> Self {
         if location.contains("://") {
-            return Self::new(id, Self::DATABASE.to_owned());
+            return Self { address: Some(location.to_owned()), ..Self::new(id, Self::DATABASE.to_owned()) };
         }
         let inside = folder.and_then(|folder| Path::new(location).strip_prefix(folder).ok()?.to_str());
         Self::new(id, inside.unwrap_or(location).to_owned())

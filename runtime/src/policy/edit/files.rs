@@ -6,7 +6,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::state::Edit;
 use crate::policy::{
-    canary::Progress, change::ChangeError, document::File, entry::Value, in_force::InForce, model::Policy,
+    canary::Progress,
+    change::ChangeError,
+    document::File,
+    entry::{Plan, Value},
+    in_force::InForce,
+    model::Policy,
     versions::Exclusion,
 };
 
@@ -97,7 +102,15 @@ impl Edit<'_> {
         Ok(first.map(|(_, file)| file.clone()).unwrap_or_default())
     }
 
-    fn replace_file(&mut self, mut file: File) -> Result<(), ChangeError> {
+    fn replace_file(&mut self, file: File) -> Result<(), ChangeError> {
+        self.add_file(file)?;
+        self.record_canaries();
+        self.keep_versions_in_full_use();
+        self.keep_fallback_canaries();
+        self.check_splits(&self.after())
+    }
+
+    pub(super) fn add_file(&mut self, mut file: File) -> Result<(), ChangeError> {
         let source = |file: &File| file.current().ok().map(|it| it.policy.source);
         let known = [source(&file), self.entries.files().next().and_then(|(_, first)| source(first))];
         for (entry, parent) in self.entries.files() {
@@ -107,9 +120,7 @@ impl Edit<'_> {
         }
         file.id = (self.number, xxh3_64(serde_json::to_string(&file)?.as_bytes()));
         self.add(Value::File(file));
-        self.record_canaries();
-        self.keep_versions_in_full_use();
-        self.check_splits(&self.after())
+        Ok(())
     }
 
     /// Readmits a withdrawn version that had all calls anyway, or whose split has given way to weights.
@@ -130,6 +141,22 @@ impl Edit<'_> {
                 {
                     self.add_readmission(service, version);
                 }
+            }
+        }
+    }
+
+    /// Lets a canary run on without its line while it takes the calls of a missing stable version. Withdrawing it would
+    /// fail all calls, and a full share would outlast the return of that version.
+    fn keep_fallback_canaries(&mut self) {
+        let (before, after) = (Arc::clone(&self.before), self.after());
+        for (service, versions) in &before.versions {
+            if let Some(running) = versions.running()
+                && self.fallback_canary(service).is_some()
+                && after.exclusion(service, running.version()) == Some(&Exclusion::Withdrawn)
+                && after.policy.canary(service).is_none()
+                && self.usable(&before, service).chain(self.usable(&after, service)).next().is_none()
+            {
+                self.add_plan(service, Plan { is_in_file: false, ..running.plan.clone() });
             }
         }
     }

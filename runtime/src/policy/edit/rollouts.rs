@@ -127,9 +127,7 @@ impl Edit<'_> {
             (Progress::Step(step), RolloutAction::Pause) => Control::Paused(step),
             (Progress::Step(_), RolloutAction::Resume) => Control::Automatic,
             (Progress::Step(_), _) => {
-                let all =
-                    self.mesh.instances.iter().filter(|it| it.service == service && it.version == version);
-                let instances = all.filter(|it| !self.before.is_drained(&it.node, service)).count();
+                let instances = self.undrained_instances(service, version);
                 let stable =
                     self.usable(&self.before, service).filter(|it| !self.before.is_standby(service, it));
                 if let Some(why) = rollout.plan.canary.shortage(Share::ALL, instances, stable.count()) {

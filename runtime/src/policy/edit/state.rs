@@ -225,9 +225,9 @@ impl<'a> Edit<'a> {
     }
 
     /// The version of the canary, if it runs and takes the calls of a stable version that has no instance.
-    fn fallback_canary(&self, service: &str) -> Option<&str> {
+    pub(super) fn fallback_canary(&self, service: &str) -> Option<&str> {
         let version = self.before.versions.get(service)?.running()?.version();
-        (!self.before.is_capped(service, version) && self.has_undrained_instance(service, version))
+        (!self.before.is_capped(service, version) && self.undrained_instances(service, version) > 0)
             .then_some(version)
     }
 
@@ -239,13 +239,13 @@ impl<'a> Edit<'a> {
             && !versions.recorded_aborts.contains(version)
             && self.before.drained.iter().any(|it| it.covers(&it.node, service))
             && self.mesh.missing.as_ref().is_some_and(|it| !it.contains(service))
-            && !self.has_undrained_instance(service, version)
+            && self.undrained_instances(service, version) == 0
     }
 
-    fn has_undrained_instance(&self, service: &str, version: &str) -> bool {
-        let mut instances =
+    pub(super) fn undrained_instances(&self, service: &str, version: &str) -> usize {
+        let instances =
             self.mesh.instances.iter().filter(|it| it.service == service && it.version == version);
-        instances.any(|it| !self.before.is_drained(&it.node, service))
+        instances.filter(|it| !self.before.is_drained(&it.node, service)).count()
     }
 
     pub(super) fn check_not_aborted(&self, service: &str, version: &str) -> Result<(), ChangeError> {

@@ -1,7 +1,9 @@
-//! Findings about stores that keep their node from being ready, or have lost writes.
+//! Findings about stores that keep their node from being ready, or have lost writes, or may lose some.
+
+use std::collections::BTreeSet;
 
 use super::{Finding, MeshReports, warning};
-use crate::events::Severity;
+use crate::{collections::CollectByInsert, events::Severity};
 
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -39,6 +41,15 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
             );
             found.push(warning("store_rolled_back", service, what, advice).error());
         }
+    }
+    let asynchronous = mesh_reports.by_node.values().flat_map(|about| &about.asynchronous_stores);
+    for service in asynchronous.collect_by_insert::<BTreeSet<_>>() {
+        let what = format!(
+            "no standby of the database of {service} is synchronous, so a failover can lose confirmed writes"
+        );
+        let advice =
+            "set `synchronous_standby_names`, or Patroni's `synchronous_mode` and `synchronous_mode_strict`";
+        found.push(warning("store_replication_unsafe", service, what, advice));
     }
     found
 }

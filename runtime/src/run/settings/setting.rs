@@ -55,6 +55,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("web_key"),
     Setting::fixed("console"),
     Setting::fixed("console_token_file"),
+    Setting::fixed("console_deletes"),
     Setting::live("authorize"),
     Setting::live("log"),
     Setting::fixed("log_format"),

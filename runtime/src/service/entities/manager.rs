@@ -235,7 +235,7 @@ impl EntityManager {
 
     /// The failure of a call that would wait too long for its entity and the store.
     fn overload(&self, key: &str, deadline: Instant, now: Instant) -> Option<Failure> {
-        let commit = self.parts.store.as_ref().map_or(Duration::ZERO, |store| store.expected_wait(now));
+        let commit = self.parts.store.as_ref().map_or(Duration::ZERO, |store| store.expected_wait(key, now));
         // An entity that is not active needs one more round trip, for its claim.
         let start = self.entities.get(key).map_or(commit, |entity| entity.inbox.expected_wait());
         let wait = start + commit;

@@ -1,6 +1,9 @@
 //! `qmesh backup` and `qmesh restore`: one directory with the exports of several services.
 
+mod completeness;
 pub(crate) mod export;
+pub(crate) mod policy;
+mod progress;
 pub(crate) mod restore;
 
 use std::{
@@ -8,15 +11,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use qmesh_terminal::exit::{Exit, Problem};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    text,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use crate::parse::encoding;
 
 /// The format of the directory. Later versions of qmesh must still be able to read it.
 const FORMAT: u32 = 1;
 const MANIFEST_FILE: &str = "backup.json";
 const MAILBOXES_FILE: &str = "mailboxes.jsonl";
-const POLICY_FILE: &str = "policy.toml";
 
 /// What a directory contains.
 #[derive(Serialize, Deserialize)]
@@ -28,6 +35,9 @@ struct Manifest {
     #[serde(deserialize_with = "Option::deserialize")]
     messages: Option<u64>,
     has_policy: bool,
+    /// The checksum of the state of the policy, such as aborts. Commit cc31c7e8 neither writes nor reads that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    policy_checksum: Option<String>,
 }
 
 impl Manifest {
@@ -38,6 +48,23 @@ impl Manifest {
         let parts = services.chain(self.messages.map(|count| format!("mailboxes, messages: {count}")));
         Vec::from_iter(parts.map(|part| format!("{done} {part}"))).join("\n")
     }
+}
+
+fn read_manifest(directory: &Path) -> Result<Manifest, Problem> {
+    let file = directory.join(MANIFEST_FILE);
+    let invalid = |why: &dyn std::fmt::Display| {
+        Problem::usage(format!("{} cannot be read: {why}", text::path(&file))).hint(
+            "name a directory from `qmesh backup`; `qmesh state import` and `mailbox import` take one file",
+        )
+    };
+    let text = encoding::read_file(&file).map_err(|why| invalid(&why))?;
+    let manifest: Value = serde_json::from_str(&text).map_err(|why| invalid(&why))?;
+    if let Some(format) = manifest["format"].as_u64().filter(|format| *format != u64::from(FORMAT)) {
+        return Err(Problem::usage(format!(
+            "the backup has format {format}, which needs a later version of qmesh"
+        )));
+    }
+    serde_json::from_value(manifest).map_err(|why| invalid(&why))
 }
 
 fn state_file(directory: &Path, service: &str) -> PathBuf {

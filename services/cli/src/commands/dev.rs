@@ -118,7 +118,8 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         telemetry: &process.telemetry,
         probes: &process.probes,
     };
-    let console = if args.no_console { None } else { args.console.clone().by_default().checked()? };
+    let console =
+        if args.no_console { None } else { args.console.clone().for_development().by_default().checked()? };
     let replicas = if args.no_replicas { None } else { claim_replicas(&args.data_dir.path)? };
     let DevNode { node, console: _console, gateway } =
         Box::pin(start(plan, console, &args, replicas.is_some(), output)).await?;

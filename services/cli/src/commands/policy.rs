@@ -73,6 +73,13 @@ enum Action {
     Status(OperatorArgs),
     /// Restore the policy before the last `apply`.
     Undo(replace::ReplaceArgs),
+    /// Restore the policy of a backup, with its drains, aborts and promotions. `qmesh restore` does this if it has the key.
+    Restore {
+        /// A directory from `qmesh backup`.
+        directory: PathBuf,
+        #[command(flatten)]
+        target: OperatorArgs,
+    },
     /// Sign the changes of operators with the root CA, for nodes that are too old to verify them.
     Renew(OperatorArgs),
 }
@@ -97,6 +104,9 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         }
         Action::Undo(args) => {
             replace::run(change::Editor::connect(&args.mesh).await?, Change::Undo, args, output).await
+        }
+        Action::Restore { directory, target } => {
+            super::backup::policy::run(&directory, &target, output).await
         }
         Action::Renew(mesh) => {
             change::Editor::connect(&mesh).await?.change_and_report(Change::Renew, output).await

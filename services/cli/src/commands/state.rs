@@ -5,6 +5,7 @@ pub(super) mod connection;
 mod find;
 pub(super) mod instances;
 pub(super) mod print;
+pub(crate) mod snapshots;
 mod stuck;
 
 use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
@@ -178,7 +179,9 @@ async fn at_one_node(action: NodeAction, output: OutputFormat) -> anyhow::Result
             node.call::<()>("delete", json!({ "key": key })).await?;
             report(&json!({ "deleted": key }), &format!("deleted {key:?}"), output)
         }
-        NodeAction::Export { file, force, .. } => backup::export(&mut node, &file, force, output).await,
+        NodeAction::Export { service, file, force } => {
+            Box::pin(backup::export(&mut node, &service, &file, force, output)).await
+        }
         NodeAction::Import { file, replace, .. } => backup::import(&mut node, &file, replace, output).await,
     };
     node.client.close().await;

@@ -4,7 +4,7 @@ use std::{env, path::PathBuf};
 
 use qmesh::{
     Authority, ControlClient, ControlError,
-    policy::{Operator, Signer},
+    policy::{Operator, Right, Signer},
 };
 use qmesh_terminal::{
     exit::{Exit, Problem},
@@ -39,6 +39,22 @@ pub(crate) enum SigningKey {
 }
 
 impl OperatorArgs {
+    /// The defaults, for a command without these flags.
+    pub(crate) fn of(target: &Target) -> Self {
+        Self { dir: None, grant: None, target: target.clone() }
+    }
+
+    /// Whether there is a key that may replace the policy file and drain.
+    pub(crate) fn may_sign_policy(&self) -> bool {
+        match self.operator() {
+            Ok(Some((SigningKey::Operator(operator), ..))) => {
+                [Right::Policy, Right::Drain].iter().all(|right| operator.grant().rights().contains(right))
+            }
+            Ok(_) => self.root().is_ok(),
+            Err(_no_grant) => false,
+        }
+    }
+
     /// Connects for a query, which needs no rights.
     pub(crate) async fn connect(&self) -> anyhow::Result<ControlClient> {
         let caller =

@@ -1,12 +1,11 @@
 //! `qmesh mailbox`: sending, receiving and dead letters, and how `doctor` and the metrics report them.
 
 use serde_json::{Value, json};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
 
-use crate::host::{Host, NodeProcess, names};
+use crate::{
+    console_rights::call_in_console,
+    host::{Host, NodeProcess, names},
+};
 
 /// Starts a mailbox node named `post`, and waits until it serves mailboxes.
 async fn start_mailbox_node(host: &Host, flags: &[&str]) -> NodeProcess {
@@ -148,23 +147,6 @@ async fn postgres_is_configured_by_variables_and_verified_by_a_system_ca() {
     assert_eq!(host.json(&["mailbox", "send", "bob", "hello"]).await["durability"], "synced");
 }
 
-/// Opens the mailbox `bob` in a node's console, and returns the HTTP response.
-async fn open_in_console(node: &NodeProcess) -> String {
-    let address = node.summary["console"].as_str().unwrap().split('/').nth(2).unwrap();
-    let arguments = json!({ "request": { "path": ["bob"] } });
-    let call = json!({ "service": "mailbox.Inspect", "method": "inspect", "arguments": arguments, "timeout_ms": 20_000 });
-    let body = json!({ "call": call }).to_string();
-    let request = format!(
-        "POST /api/ask HTTP/1.1\r\nhost: {address}\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\
-         connection: close\r\n\r\n{body}",
-        body.len()
-    );
-    let (mut stream, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
-    stream.write_all(request.as_bytes()).await.unwrap();
-    stream.read_to_string(&mut response).await.unwrap();
-    response
-}
-
 #[tokio::test]
 async fn only_a_trusted_console_opens_dead_letters() {
     let host = Host::new();
@@ -178,7 +160,9 @@ async fn only_a_trusted_console_opens_dead_letters() {
     for (node, expected) in
         [(&ops, "invoice 7"), (&other, "--trust-console node/other"), (&post, "--trust-console node/post")]
     {
-        let response = open_in_console(node).await;
+        let response =
+            call_in_console(node, "mailbox.Inspect", "inspect", json!({ "request": { "path": ["bob"] } }))
+                .await;
         assert!(response.contains(expected), "{response}");
     }
 }

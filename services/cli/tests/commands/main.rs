@@ -5,9 +5,11 @@
 
 mod addresses;
 mod authorize;
+mod backup_faults;
 mod backups;
 mod calls;
 mod certificates;
+mod console_rights;
 mod contracts;
 mod damage;
 mod demo;

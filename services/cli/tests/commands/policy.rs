@@ -10,7 +10,7 @@ use crate::{
     traces::trace_id,
 };
 
-const SAY: [&str; 3] = ["call", "echo.Echo/say", r#"{"text":"hi"}"#];
+pub(crate) const SAY: [&str; 3] = ["call", "echo.Echo/say", r#"{"text":"hi"}"#];
 
 /// Runs `qmesh policy ACTION` on a file with this content.
 async fn with_file(host: &Host, action: &str, file: impl AsRef<[u8]>) -> ProcessOutput {
@@ -25,7 +25,7 @@ fn expect(run: &ProcessOutput, code: i32, texts: &[&str]) {
 }
 
 /// Starts `old` with version 1 and a gateway, and `new` with version 2.
-async fn two_versions(host: &Host) -> [NodeProcess; 2] {
+pub(crate) async fn two_versions(host: &Host) -> [NodeProcess; 2] {
     fs::write(host.path().join("tokens"), "qa 5f1c0e7a9b3d4e2f8a6c\n").unwrap();
     let serve = |name, version| {
         ["serve", "echo.Echo", "--name", name, "--service-version", version, "--metrics", "0"]
@@ -227,4 +227,33 @@ async fn apply_shows_its_diff_and_does_not_replace_the_unseen_file_of_another_au
     expect(&apply("# Stale.", &["--replaces", seen]).await, 1, &["does not expect"]);
     expect(&host.run(&["policy", "undo"]).await, 1, &["client/team has applied"]);
     expect(&with_file(&host, "apply", "# Theirs.\n# Ours.").await, 0, &["by client/team", "+# Ours."]);
+}
+
+#[tokio::test]
+async fn a_second_user_of_the_root_key_removes_no_denial_unseen() {
+    let host = Host::new();
+    let _node = host.start(&["serve", "echo.Echo"]).await;
+    expect(&with_file(&host, "apply", "# The older file.").await, 0, &[]);
+    let (own, copy) = (host.path().join(".qmesh/authority"), host.path().join("copy"));
+    fs::create_dir(&copy).unwrap();
+    for file in own.read_dir().unwrap().map(Result::unwrap).filter(|file| file.path().is_file()) {
+        fs::copy(file.path(), copy.join(file.file_name())).unwrap();
+    }
+    fs::write(host.path().join("deny.toml"), "[[deny]]\ncallers = \"client/intern\"\ncalls = \"*\"").unwrap();
+    host.json(&["policy", "apply", "deny.toml", "--dir", "copy"]).await;
+    // This keeps a copy of the new file, but does not show it.
+    host.run(&["doctor"]).await;
+    expect(&host.run(&["policy", "apply", "policy.toml"]).await, 1, &["--replaces"]);
+    // Its author may remove it.
+    host.json(&["policy", "apply", "policy.toml", "--dir", "copy"]).await;
+}
+
+#[tokio::test]
+async fn a_version_header_has_no_effect_on_a_service_that_the_policy_does_not_name() {
+    let host = Host::new();
+    let [old, _new] = two_versions(&host).await;
+    let headers = "authorization: Bearer 5f1c0e7a9b3d4e2f8a6c\r\nqmesh-version: 2\r\n";
+    let response =
+        crate::console_rights::post(&old.summary["gateway"], "/echo.Echo/WhoAmI", headers, &json!({})).await;
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }

@@ -4,7 +4,8 @@ use std::{fs, path::Path};
 
 /// Returns the lowest of the resource limits, the limits of the enclosing control groups, and the host's memory.
 /// `None` if none of them can be read, as on other operating systems.
-pub(super) fn memory_limit() -> Option<u64> {
+#[must_use]
+pub fn memory_limit() -> Option<u64> {
     lowest_limit(|path| fs::read_to_string(path).ok())
 }
 

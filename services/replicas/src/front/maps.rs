@@ -160,6 +160,7 @@ async fn write(cx: &Context, method: &str, name: &str, request: Request) -> Resu
         let scope = cx.metadata().get(Metadata::IDEMPOTENCY_SCOPE).filter(|_| is_from_node);
         call = call
             .idempotency_key(key)
+            .metadata(Metadata::IDEMPOTENCY_CALLER, origin.caller())
             .metadata(Metadata::IDEMPOTENCY_SCOPE, scope.unwrap_or_else(|| origin.caller()));
     }
     let written = call.await.map_err(|error| {

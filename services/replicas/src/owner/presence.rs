@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, future::Ready, sync::Arc, time::Duration};
 
-use qmesh::{Context, Receiver, Server};
+use qmesh::{Caller, Context, Receiver, Role, Server};
+use serde::Deserialize;
 
 use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};
 use crate::{
@@ -89,7 +90,7 @@ impl PresenceOwner for PresenceState {
     ) -> Result<(u64, Vec<String>), Error> {
         let (state, Announcement { session, sequence, members }) =
             (self.0.as_mut().expect(LOADED), announcement);
-        state.owner.require(cx, Right::Read)?;
+        let is_reader = state.owner.require(cx, Right::Read)? < Right::Write;
         let new = || Lease { id: cx.node_ref().random(), sequence: 0, ticks_left: LEASE_TICKS };
         let lease = state.leases.entry(session).or_insert_with(new);
         if sequence < lease.sequence {
@@ -98,6 +99,13 @@ impl PresenceOwner for PresenceState {
         (lease.sequence, lease.ticks_left) = (sequence, LEASE_TICKS);
         let (lease, mut refused) = (lease.id, Vec::new());
         for (id, member) in members {
+            let held = state.members.get(&id).map(|(record, _)| &*record.value);
+            if is_reader
+                && !held.into_iter().chain(member.as_deref()).all(|it| is_own(cx.original_caller(), it))
+            {
+                refused.push(id.to_string());
+                continue;
+            }
             match member {
                 Some(member) => {
                     if let Err(why) = state.put(Arc::clone(&id), member, session) {
@@ -112,6 +120,18 @@ impl PresenceOwner for PresenceState {
         }
         Ok((lease, refused))
     }
+}
+
+/// Whether an encoded member is the caller's own. A node also holds those of its clients.
+fn is_own(caller: &Caller, member: &str) -> bool {
+    #[derive(Deserialize)]
+    struct Announced {
+        caller: String,
+    }
+    serde_json::from_str::<Announced>(member).is_ok_and(|member| {
+        member.caller == caller.to_string()
+            || (caller.role() == Role::Node && member.caller.starts_with("client/"))
+    })
 }
 
 impl Members {

@@ -2,8 +2,9 @@
 
 use futures_util::FutureExt as _;
 use qmesh::testing::{Fault, MemoryStore, each_seed, simulate};
-use qmesh_replicas::{Event, Presence, ReplicaService};
+use qmesh_replicas::{Event, Presence, ReplicaService, Right};
 use qmesh_test_support::size;
+use serde_json::json;
 use tokio::time::sleep;
 
 use crate::scene::{at, mesh, secs, small_mesh, within};
@@ -118,5 +119,29 @@ fn a_member_stays_while_its_announcer_restarts() {
         }
         drop(ada);
         within(1, "ada has left", || members(&far).is_empty()).await;
+    });
+}
+
+#[test]
+fn a_reader_joins_only_as_itself() {
+    simulate(async {
+        let right = |caller: &str, _: &str| if caller == "node/node-2" { Right::Read } else { Right::Write };
+        let mesh = mesh(1, 1, 2, ReplicaService::new(MemoryStore::new()).access(right)).await;
+        let room = at(&mesh, 1).presence("r").await.unwrap();
+        let _ada = room.join("ada", &1).await.unwrap();
+        let ada = room.members()[0].key().to_owned();
+        let member = |caller| json!({ "key": "eve", "caller": caller, "value": 2 }).to_string();
+        let members = json!([
+            ["forged", member("node/node-1")],
+            [ada, member("node/node-2")],
+            ["own", member("node/node-2")]
+        ]);
+        let announcement = json!({ "announcement": { "session": 7, "sequence": 1, "members": members } });
+        let owner = mesh.node(2).dynamic("replica.PresenceOwner").by_key("presence/r");
+        assert_eq!(owner.call("announce", &announcement).await.unwrap()[1], json!(["forged", ada]));
+        within(1, "both are there", || {
+            self::members(&room) == [("ada".to_owned(), 1), ("eve".to_owned(), 2)]
+        })
+        .await;
     });
 }

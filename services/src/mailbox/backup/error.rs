@@ -55,6 +55,9 @@ pub enum BackupError {
     /// The named node was forgotten during the export, or its store was replaced.
     #[error("{0} was forgotten during the export, or its store was replaced")]
     Lost(String),
+    /// A backup in several passes has met an instance that restarted, or that received older messages.
+    #[error("a mailbox instance has restarted or taken over messages during the backup")]
+    Moved,
     /// An instance rejected a call or did not reply.
     #[error("{node}: {error}")]
     Instance {

@@ -12,13 +12,21 @@ use crate::mailbox::{
     backup::{
         BackupError, Backups, Contents, Progress,
         format::Writer,
-        protocol::{Cursor, PAGE_RECORDS_MAX, Page, View, Wanted, join},
+        protocol::{Copied, Cursor, PAGE_RECORDS_MAX, Page, View, Wanted, join},
         survey::{RetryDeadline, Survey, call},
         transport::Transport,
     },
 };
 
-/// The mailboxes that an export has yet to read.
+/// One pass over all mailboxes.
+pub(super) struct Pass {
+    /// The latest snapshot of the instances, taken while no mailbox was moving.
+    pub(super) survey: Survey,
+    remaining: Remaining,
+    retry_deadline: RetryDeadline,
+}
+
+/// The mailboxes that a pass has yet to read.
 struct Remaining {
     mailboxes: VecDeque<String>,
     /// The resume position in the first mailbox.
@@ -35,39 +43,55 @@ impl<T: Transport> Backups<T> {
     /// # Cancel safety
     /// Cancellation has the same effect as an error.
     pub async fn export(&mut self, mut output: impl AsyncWrite + Unpin) -> Result<Contents, BackupError> {
-        let retry_deadline = &mut RetryDeadline::default();
-        // A survey is a snapshot of the instances, taken while no mailbox is moving.
-        let mut survey = self.survey(retry_deadline).await?;
-        let mut writer = Writer::new(rand::random(), survey.unix_ms);
-        let mut remaining = loop {
-            match self.list(&survey.view).await {
-                Ok(names) => break Remaining { mailboxes: names.into_iter().collect(), cursor: None },
-                Err(error) => survey = self.resume(error, &survey, retry_deadline).await?,
-            }
-        };
-        let expected = Some(survey.messages);
-        retry_deadline.reset();
-        remaining.group_by_owner(&survey.view);
-        while let Some((node, wanted)) = remaining.next(&survey.view) {
-            match call(node, self.read(node, wanted, &survey.view)).await {
-                Ok(page) => {
-                    let added = page.records.iter().try_for_each(|record| writer.add(record));
-                    added.map_err(|error| BackupError::at(node, error))?;
-                    remaining.advance(page);
-                    output.write_all(&writer.take()).await?;
-                    (self.on_progress)(Progress { done: writer.contents().all_messages(), expected });
-                    retry_deadline.reset();
-                }
-                Err(error) => {
-                    survey = self.resume(error, &survey, retry_deadline).await?;
-                    remaining.group_by_owner(&survey.view);
-                }
-            }
+        let mut pass = self.begin_pass().await?;
+        let mut writer = Writer::new(rand::random(), pass.survey.unix_ms);
+        let expected = Some(pass.survey.messages);
+        while let Some((node, page)) = self.next_page(&mut pass, |_| None).await? {
+            let added = page.records.iter().try_for_each(|record| writer.add(record));
+            added.map_err(|error| BackupError::at(&node, error))?;
+            output.write_all(&writer.take()).await?;
+            (self.on_progress)(Progress { done: writer.contents().all_messages(), expected });
         }
         writer.finish();
         output.write_all(&writer.take()).await?;
         output.flush().await?;
         Ok(writer.contents())
+    }
+
+    pub(super) async fn begin_pass(&mut self) -> Result<Pass, BackupError> {
+        let mut retry_deadline = RetryDeadline::default();
+        let mut survey = self.survey(&mut retry_deadline).await?;
+        let mut remaining = loop {
+            match self.list(&survey.view).await {
+                Ok(names) => break Remaining { mailboxes: names.into_iter().collect(), cursor: None },
+                Err(error) => survey = self.resume(error, &survey, &mut retry_deadline).await?,
+            }
+        };
+        retry_deadline.reset();
+        remaining.group_by_owner(&survey.view);
+        Ok(Pass { survey, remaining, retry_deadline })
+    }
+
+    /// Returns the next page, and its node. `copied` returns what earlier passes have read of a mailbox.
+    pub(super) async fn next_page(
+        &mut self,
+        Pass { survey, remaining, retry_deadline }: &mut Pass,
+        copied: impl Fn(&str) -> Option<Copied>,
+    ) -> Result<Option<(String, Page)>, BackupError> {
+        while let Some((node, wanted)) = remaining.next(&survey.view, &copied) {
+            match call(node, self.read(node, wanted, &survey.view)).await {
+                Ok(page) => {
+                    remaining.advance(&page);
+                    retry_deadline.reset();
+                    return Ok(Some((node.to_owned(), page)));
+                }
+                Err(error) => {
+                    *survey = self.resume(error, survey, retry_deadline).await?;
+                    remaining.group_by_owner(&survey.view);
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Waits until the export can resume after an error. Fails if messages were lost in the meantime.
@@ -115,14 +139,16 @@ impl Remaining {
 
     /// Returns the node to call next, and a request for the mailboxes at the front of the queue that this
     /// node owns.
-    fn next<'a>(&self, view: &'a View) -> Option<(&'a str, Wanted)> {
+    fn next<'a>(&self, view: &'a View, copied: impl Fn(&str) -> Option<Copied>) -> Option<(&'a str, Wanted)> {
         let node = view.owner(self.mailboxes.front()?);
         let same_owner =
             self.mailboxes.iter().take(PAGE_RECORDS_MAX).take_while(|next| view.owner(next) == node);
-        Some((node, Wanted { mailboxes: same_owner.cloned().collect(), cursor: self.cursor }))
+        let mailboxes = Vec::from_iter(same_owner.cloned());
+        let copied = mailboxes.iter().filter_map(|name| Some((name.clone(), copied(name)?))).collect();
+        Some((node, Wanted { mailboxes, cursor: self.cursor, copied }))
     }
 
-    fn advance(&mut self, Page { finished, cursor, .. }: Page) {
+    fn advance(&mut self, &Page { finished, cursor, .. }: &Page) {
         self.mailboxes.drain(..finished.min(self.mailboxes.len()));
         self.cursor = cursor;
     }

@@ -107,7 +107,7 @@ impl<T: Transport> Backups<T> {
         }
     }
 
-    /// Also sends an empty page to each instance that awaits an import, which makes it serve from its file.
+    /// Also sends an empty page to each instance that awaits an import, which makes it serve from its store.
     async fn survey_for_import(&mut self, run: &str) -> Result<Survey, BackupError> {
         let mut told = BTreeSet::new();
         loop {

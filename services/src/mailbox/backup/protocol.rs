@@ -19,6 +19,8 @@ pub(super) const ROLLBACK: &str = "rollback-";
 pub(super) const PAGE_RECORDS_MAX: usize = 1024;
 /// A page ends with the record that reaches this size.
 pub(super) const PAGE_BYTES_MAX: usize = 2 << 20;
+/// Maximum messages of a mailbox in [`Page::remaining`].
+pub(super) const REMAINING_MAX: usize = 256;
 /// Maximum size of a page as JSON, where escaping expands a byte to as many as six.
 const PAGE_TEXT_BYTES_MAX: usize = 32 << 20;
 const PIECE_BYTES: usize = 256 << 10;
@@ -66,6 +68,10 @@ pub struct Status {
     pub(super) names: Vec<String>,
     /// The current time on the instance's clock.
     pub(super) unix_ms: u64,
+    /// While this stays the same, each new message follows all others of its mailbox. Older versions lack it, and
+    /// ignore [`Wanted::copied`].
+    #[serde(default)]
+    pub(super) order_epoch: Option<String>,
 }
 
 /// An instance's view of mailbox ownership.
@@ -85,6 +91,23 @@ pub struct Wanted {
     pub(super) mailboxes: Vec<String>,
     /// The resume position in the first mailbox.
     pub(super) cursor: Option<Cursor>,
+    /// For the mailboxes that the client has read before, what it has.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) copied: BTreeMap<String, Copied>,
+}
+
+/// What earlier passes have read of a mailbox.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct Copied {
+    /// Only later messages are read.
+    pub(super) last: Seq,
+    /// The [`outline`] of the latest list in [`Page::remaining`].
+    pub(super) listed: Option<(usize, Option<Seq>)>,
+}
+
+/// Identifies a list of remaining messages, since such a list gains only at its end.
+pub(super) fn outline(remaining: &[Seq]) -> (usize, Option<Seq>) {
+    (remaining.len(), remaining.last().copied())
 }
 
 /// The part of a mailbox that an export has yet to read.
@@ -104,6 +127,10 @@ pub(super) struct Page {
     pub(super) finished: usize,
     /// The resume position in the next mailbox.
     pub(super) cursor: Option<Cursor>,
+    /// For each [copied](Wanted::copied) mailbox that begins in this page, the first [`REMAINING_MAX`] of the
+    /// copied messages that it still has. `None` if the client has that list already.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) remaining: BTreeMap<String, Option<Vec<Seq>>>,
 }
 
 /// The result of importing a page of records.

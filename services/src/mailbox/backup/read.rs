@@ -7,7 +7,9 @@ use tokio::time::Instant;
 use crate::mailbox::{
     MailboxError, Row, Seq, Settings, StoreError,
     backup::{
-        protocol::{Cursor, PAGE_BYTES_MAX, PAGE_RECORDS_MAX, PAGE_TIME, Page, Wanted},
+        protocol::{
+            Copied, Cursor, PAGE_BYTES_MAX, PAGE_RECORDS_MAX, PAGE_TIME, Page, REMAINING_MAX, Wanted, outline,
+        },
         record::Record,
     },
     instance::Instance,
@@ -25,6 +27,8 @@ struct PageBudget {
 /// The rows of one mailbox that were selected for a page, and the pending store read for them.
 struct Selection {
     settings: Option<Record>,
+    /// See [`Page::remaining`].
+    remaining: Option<(String, Option<Vec<Seq>>)>,
     seqs: Vec<Seq>,
     commit: Commit,
     /// The resume position, if the mailbox has more messages.
@@ -35,14 +39,15 @@ impl Instance {
     /// Reads a page: the first requested mailbox, and as many of the following ones as this instance holds
     /// and the page has room for. All their rows are read in one store batch.
     pub(super) async fn read_page(self: &Arc<Self>, wanted: Wanted) -> Result<Page, MailboxError> {
-        let Wanted { mailboxes, mut cursor } = wanted;
+        let Wanted { mailboxes, mut cursor, copied } = wanted;
         let (mut budget, started_at) =
             (PageBudget { records: PAGE_RECORDS_MAX, bytes: PAGE_BYTES_MAX as u64 }, Instant::now());
         let mut selections = Vec::new();
         for mailbox in mailboxes.iter().take(PAGE_RECORDS_MAX) {
             let mailbox = Name::parse(mailbox)?.mailbox;
+            let copied = copied.get(mailbox).copied();
             match self
-                .with_mailbox(mailbox, |state| Ok(select(state, mailbox, cursor.take(), &mut budget)))
+                .with_mailbox(mailbox, |state| Ok(select(state, mailbox, cursor.take(), copied, &mut budget)))
                 .await
             {
                 Ok(selection) => selections.push((mailbox, selection)),
@@ -55,7 +60,8 @@ impl Instance {
             }
         }
         let mut page = Page::default();
-        for (mailbox, Selection { settings, seqs, commit, cursor }) in selections {
+        for (mailbox, Selection { settings, remaining, seqs, commit, cursor }) in selections {
+            page.remaining.extend(remaining);
             page.records.extend(settings);
             for (seq, row) in seqs.into_iter().zip(commit.wait().await?) {
                 page.records.extend(self.record(mailbox, seq, row).await?);
@@ -95,6 +101,7 @@ fn select(
     state: &mut InstanceState,
     mailbox: &str,
     cursor: Option<Cursor>,
+    copied: Option<Copied>,
     budget: &mut PageBudget,
 ) -> Selection {
     let (queues, settings) = (state.mailboxes.get(mailbox), state.settings(mailbox));
@@ -104,11 +111,19 @@ fn select(
         budget.take(receivers.iter().chain(&senders).chain(&topics).map(|text| text.len() as u64).sum());
         Record::Settings { mailbox: mailbox.to_owned(), receivers, senders, topics }
     });
+    let remaining = copied.filter(|_| cursor.is_none()).map(|copied| {
+        let all = queues.into_iter().flat_map(|queues| queues.all_after(SETTINGS)).map(|(seq, _)| seq);
+        let remaining = Vec::from_iter(all.take_while(|seq| *seq <= copied.last).take(REMAINING_MAX));
+        let changed = Some(remaining).filter(|remaining| Some(outline(remaining)) != copied.listed);
+        budget.take(changed.as_deref().map_or(0, size_of_val) as u64);
+        (mailbox.to_owned(), changed)
+    });
     // The export of this mailbox stops at its current last message, whether live or a dead letter. `SETTINGS`
     // is the lowest sequence number.
     let until =
         || queues.and_then(|queues| queues.last(Side::Live).max(queues.last(Side::Dead))).unwrap_or(SETTINGS);
-    let Cursor { after, until } = cursor.unwrap_or_else(|| Cursor { after: SETTINGS, until: until() });
+    let Cursor { after, until } =
+        cursor.unwrap_or_else(|| Cursor { after: copied.map_or(SETTINGS, |it| it.last), until: until() });
     let (mut seqs, mut cursor) = (Vec::new(), None);
     let later = queues.into_iter().flat_map(|queues| queues.all_after(after));
     for (seq, bytes) in later.take_while(|(seq, _)| *seq <= until) {
@@ -119,7 +134,13 @@ fn select(
         budget.take(bytes);
         seqs.push(seq);
     }
-    Selection { settings, commit: state.commit(mailbox, seqs.iter().copied(), false), seqs, cursor }
+    Selection {
+        settings,
+        remaining,
+        commit: state.commit(mailbox, seqs.iter().copied(), false),
+        seqs,
+        cursor,
+    }
 }
 
 impl PageBudget {

@@ -32,6 +32,8 @@ pub(super) struct Survey {
     /// The number of messages and dead letters that the instances have in memory.
     pub(super) messages: u64,
     pub(super) unix_ms: u64,
+    /// The [`Status::order_epoch`] of each instance.
+    pub(super) order_epochs: Vec<Option<String>>,
 }
 
 /// Decides when to stop retrying.
@@ -73,9 +75,11 @@ impl<T: Transport> Backups<T> {
             return Err(BackupError::Unsupported(node.clone()));
         }
         let (mut first, mut messages, mut error_to_retry) = (None::<(&String, Status)>, 0, None);
+        let mut order_epochs = Vec::new();
         for node in instances.keys() {
             let status = call(node, self.transport.status(node, None)).await?;
             messages += status.messages;
+            order_epochs.push(status.order_epoch.clone());
             if status.stray_rows > 0 {
                 retry_deadline.record_stray_rows(node, status.stray_rows);
                 error_to_retry = Some(BackupError::HandOver(node.clone()));
@@ -100,7 +104,7 @@ impl<T: Transport> Backups<T> {
         if view.owners.is_empty() {
             return Err(BackupError::at(node, MailboxError::Moving));
         }
-        error_to_retry.map_or(Ok(Survey { view, messages, unix_ms }), Err)
+        error_to_retry.map_or(Ok(Survey { view, messages, unix_ms, order_epochs }), Err)
     }
 }
 
@@ -160,7 +164,10 @@ impl RetryDeadline {
     async fn wait(&mut self, error: BackupError, limit: Duration) -> Result<(), BackupError> {
         let is_unsupported = matches!(error, BackupError::Unsupported(_));
         self.unsupported_since = is_unsupported.then(|| self.unsupported_since.unwrap_or_else(Instant::now));
+        let has_timed_out = matches!(&error, BackupError::Instance { error: MailboxError::Failed(failure), .. }
+            if failure.reason() == Reason::DeadlineExceeded);
         if !is_transient(&error)
+            || (has_timed_out && CALL_MAX >= limit)
             || self.stalled_since.get_or_insert_with(Instant::now).elapsed() >= limit
             || self.unsupported_since.is_some_and(|at| at.elapsed() >= LAG_MAX)
         {

@@ -31,27 +31,42 @@ pub(super) async fn connect(
     tasks: &TaskGroup,
     first: usize,
 ) -> Result<Connection, Failure> {
-    let (mut hosts, mut failures) = (Vec::from_iter(settings.hosts.iter().enumerate()), Vec::new());
-    hosts.rotate_left(first);
+    let (mut positions, mut failures) = (Vec::from_iter(0..settings.hosts.len()), Vec::new());
+    positions.rotate_left(first);
     if settings.shuffles_hosts {
-        hosts.shuffle(&mut rand::rng());
+        positions.shuffle(&mut rand::rng());
     }
-    for (position, host) in hosts {
-        let mut dialer = Dialer { settings, tasks, host, position, reasons: Vec::new() };
-        match Box::pin(dialer.dial()).await {
-            Ok(Some(connection)) => {
-                if !failures.is_empty() {
-                    tracing::info!(host = host.name, others = failures.join("; "), "connected to PostgreSQL");
+    for position in positions {
+        match connect_to(settings, tasks, position).await {
+            Ok(connection) => {
+                // The other hosts have other shards.
+                if !failures.is_empty() && settings.shard.is_none() {
+                    let host = &settings.hosts[position].name;
+                    tracing::info!(host, others = failures.join("; "), "connected to PostgreSQL");
                 }
                 return Ok(connection);
             }
-            Ok(None) => {}
-            Err(why) => dialer.reasons.push(why),
+            Err(why) => failures.push(why),
         }
-        dialer.reasons.dedup();
-        failures.push(format!("{} port {}: {}", host.name, host.port, dialer.reasons.join(", then ")));
     }
     Err(Failure::Transient(failures.join("; ")))
+}
+
+/// Tries the host at this position.
+pub(super) async fn connect_to(
+    settings: &Arc<Settings>,
+    tasks: &TaskGroup,
+    position: usize,
+) -> Result<Connection, String> {
+    let host = &settings.hosts[position];
+    let mut dialer = Dialer { settings, tasks, host, position, reasons: Vec::new() };
+    match Box::pin(dialer.dial()).await {
+        Ok(Some(connection)) => return Ok(connection),
+        Ok(None) => {}
+        Err(why) => dialer.reasons.push(why),
+    }
+    dialer.reasons.dedup();
+    Err(format!("{} port {}: {}", host.name, host.port, dialer.reasons.join(", then ")))
 }
 
 /// Reads files on a blocking thread. Each connection rereads them, so operators can replace them without a

@@ -52,6 +52,14 @@ fn is_transient(error: &DbError) -> bool {
 
 // === impl Failure ===
 
+impl Failure {
+    pub(super) fn of_shard(mut self, number: usize) -> Self {
+        let (Self::Transient(why) | Self::Busy(why) | Self::Permanent(why)) = &mut self;
+        *why = format!("shard {number}: {why}");
+        self
+    }
+}
+
 impl From<tokio_postgres::Error> for Failure {
     fn from(error: tokio_postgres::Error) -> Self {
         let why = describe(&error);

@@ -17,9 +17,11 @@ pub fn store_connection_string(bytes: &[u8]) {
     assert!(password.is_none_or(|password| password.len() < bytes.len()));
     let text = String::from_utf8_lossy(bytes);
     let read = Parameters::read(&text, &Variables::new());
-    let Ok(settings) = read.and_then(|parameters| Settings::new(&parameters)) else { return };
-    assert!(!settings.hosts.is_empty());
-    assert!(settings.tls.mode != Mode::Disable || settings.hosts.iter().all(Host::is_local));
+    let Ok(shards) = read.and_then(|parameters| Settings::of_all(&parameters)) else { return };
+    for settings in shards {
+        assert!(!settings.hosts.is_empty());
+        assert!(settings.tls.mode != Mode::Disable || settings.hosts.iter().all(Host::is_local));
+    }
     let pairs = parameters::parse(&text).expect("the string has already parsed once");
     let quote = |(name, value): &parameters::Pair| {
         let value = str::from_utf8(value).ok()?.replace('\\', r"\\").replace('\'', r"\'");

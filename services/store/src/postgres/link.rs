@@ -10,7 +10,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -26,14 +26,16 @@ use super::{
     failure::Failure,
     pooler,
     settings::Settings,
+    shards::Shard,
 };
 
 /// Timeout for the first attempt of a transaction. It doubles each time that it expires.
 const FIRST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum timeout for an attempt, and the server's timeout for each of its statements.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// How long a transaction is retried while no server accepts it.
-const OUTAGE_MAX: Duration = Duration::from_secs(30);
+/// How long a transaction is retried while no server accepts it. A failover under Patroni takes its lease of 30 s, and
+/// then the promotion.
+const OUTAGE_MAX: Duration = Duration::from_secs(90);
 /// How long a transaction is retried in all, as while it waits for a lock or a synchronous standby.
 const BUSY_MAX: Duration = Duration::from_mins(5);
 /// Backoff between attempts of a transaction. The first retry is immediate.
@@ -54,8 +56,16 @@ const BEGIN: &str = "
 const SYNCED: &str = "CASE WHEN current_setting('synchronous_commit') <> 'remote_apply'
     THEN set_config('synchronous_commit', 'on', true) END";
 const BUFFERED: &str = "set_config('synchronous_commit', 'off', true)";
-const IDENTIFY: &str = "SELECT pg_backend_pid(), extract(epoch FROM pg_postmaster_start_time())::text,
-    current_setting('data_checksums') = 'on'";
+/// An expression that tells servers apart.
+pub(super) const SERVER_START: &str = "extract(epoch FROM pg_postmaster_start_time())::text";
+/// A column for [`Link::note_standbys`]. Every role may read this much. Backups and logical replication use
+/// senders and slots too, but are never promoted.
+pub(super) const HAS_ASYNCHRONOUS_STANDBYS: &str = "
+    current_setting('synchronous_standby_names') = '' AND EXISTS (
+        SELECT FROM pg_stat_replication AS sender FULL JOIN pg_replication_slots AS slot ON sender.pid = slot.active_pid
+        WHERE coalesce(slot.slot_type, 'physical') = 'physical'
+        AND coalesce(sender.application_name, '') !~ '^(pg_basebackup|pg_receivewal|barman_)'
+    ) AS has_asynchronous_standbys";
 /// Makes the server close a connection that the node has given up during a partition. By default, its idle
 /// backend would count against `max_connections` for two hours.
 const KEEPALIVES: &str = "
@@ -74,6 +84,7 @@ pub(super) struct Link {
     server: Mutex<Server>,
     /// The position of the host that is tried first.
     first_host: AtomicUsize,
+    has_asynchronous_standbys: AtomicBool,
     /// One task for each open connection.
     pub(super) tasks: TaskGroup,
 }
@@ -143,14 +154,15 @@ impl Options {
 // === impl Link ===
 
 impl Link {
-    pub(super) fn new(settings: Arc<Settings>) -> Self {
+    pub(super) fn new(settings: Arc<Settings>, tasks: TaskGroup) -> Self {
         let slot = |()| Slot { lock: rand::random_range(0..i64::MAX), ..Slot::default() }.into();
         Self {
             settings,
             lanes: [(); 2].map(slot),
             server: Mutex::default(),
             first_host: 0.into(),
-            tasks: TaskGroup::default(),
+            has_asynchronous_standbys: false.into(),
+            tasks,
         }
     }
 
@@ -161,6 +173,16 @@ impl Link {
         options: Options,
         work: impl Fn(Arc<Connection>) -> F,
     ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        self.retry(options, work).await.map_err(|failure| match &self.settings.shard {
+            Some(shard) => failure.of_shard(shard.number),
+            None => failure,
+        })
+    }
+
+    async fn retry<T, F>(&self, options: Options, work: impl Fn(Arc<Connection>) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Failure>>,
     {
@@ -191,7 +213,8 @@ impl Link {
                 }));
             }
             if retries == 1 {
-                tracing::warn!(%why, "PostgreSQL is unavailable; reconnecting");
+                let shard = self.settings.shard.as_ref().map(|shard| shard.number);
+                tracing::warn!(%why, shard, "PostgreSQL is unavailable; reconnecting");
             } else {
                 tracing::debug!(%why, "reconnecting to PostgreSQL");
             }
@@ -215,7 +238,30 @@ impl Link {
 
     /// Creates a link with connections of its own, which prefers the same host.
     pub(super) fn sibling(&self) -> Self {
-        Self { first_host: self.first_host.load(Relaxed).into(), ..Self::new(Arc::clone(&self.settings)) }
+        Self {
+            server: self.server.lock().clone().into(),
+            first_host: self.first_host.load(Relaxed).into(),
+            ..Self::new(Arc::clone(&self.settings), TaskGroup::default())
+        }
+    }
+
+    /// Makes each lane connect again before its next transaction.
+    pub(super) fn reconnect(&self) {
+        *self.server.lock() = Server::default();
+    }
+
+    pub(super) fn shard(&self) -> &Shard {
+        self.settings.shard.as_ref().expect("all databases of a URL are shards, or none")
+    }
+
+    pub(super) fn has_asynchronous_standbys(&self) -> bool {
+        self.has_asynchronous_standbys.load(Relaxed)
+    }
+
+    /// Reads the column [`HAS_ASYNCHRONOUS_STANDBYS`].
+    pub(super) fn note_standbys(&self, row: &Row) -> Result<(), Failure> {
+        self.has_asynchronous_standbys.store(row.try_get("has_asynchronous_standbys")?, Relaxed);
+        Ok(())
     }
 
     /// Whether a lane is connected, and has no transaction.
@@ -225,7 +271,8 @@ impl Link {
 
     /// Logs what is unsafe about the server of an earlier transaction.
     pub(super) fn warn_if_unsafe(&self) {
-        if self.settings.trusts_any_server() {
+        // All shards have the same `sslmode`.
+        if self.settings.trusts_any_server() && self.settings.shard.as_ref().is_none_or(|it| it.number == 0) {
             tracing::warn!(
                 "PostgreSQL is on another host, and need not present a valid certificate; set sslmode=verify-full"
             );
@@ -291,8 +338,10 @@ impl Link {
             dialer::connect(&self.settings, &self.tasks, self.first_host.load(Relaxed)).await?;
         let client = &connection.client;
         let identify = async {
+            let query =
+                format!("SELECT pg_backend_pid(), {SERVER_START}, current_setting('data_checksums') = 'on'");
             let ((), row) =
-                tokio::try_join!(biased; client.batch_execute(BEGIN), client.query_typed_one(IDENTIFY, &[]))?;
+                tokio::try_join!(biased; client.batch_execute(BEGIN), client.query_typed_one(&query, &[]))?;
             if slot.is_abandoned {
                 match client.query_typed(TERMINATE, &[(&slot.lock, Type::INT8)]).await {
                     Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
@@ -305,6 +354,15 @@ impl Link {
         };
         let row = timeout(FIRST_TIMEOUT, identify).await.map_err(|_late| self.no_answer(&connection))??;
         slot.server = Server { started_at: row.try_get(1)?, has_checksums: row.try_get(2)? };
+        if let Some(shard) = &self.settings.shard {
+            let new_server = (slot.server != *self.server.lock()).then_some(&*slot.server.started_at);
+            let verified =
+                timeout(FIRST_TIMEOUT, Box::pin(shard.verify(self, &connection, new_server))).await;
+            let verified = verified.map_err(|_late| self.no_answer(&connection))?;
+            // The hosts before it have other shards, and may be down.
+            self.first_host.store(connection.host + usize::from(verified.is_err()), Relaxed);
+            verified?;
+        }
         self.server.lock().clone_from(&slot.server);
         if self.settings.prepares && pooler::is_absent(client, row.try_get(0)?).await {
             let enabled = timeout(FIRST_TIMEOUT, client.batch_execute(KEEPALIVES)).await;

@@ -12,7 +12,7 @@ use std::{
 use percent_encoding::percent_decode_str;
 
 /// The parameters that are supported, each with its variable if it has one.
-const SUPPORTED: [(&str, &str); 33] = [
+const SUPPORTED: [(&str, &str); 34] = [
     ("application_name", "PGAPPNAME"),
     ("channel_binding", "PGCHANNELBINDING"),
     ("connect_timeout", "PGCONNECT_TIMEOUT"),
@@ -32,8 +32,9 @@ const SUPPORTED: [(&str, &str); 33] = [
     ("passfile", "PGPASSFILE"),
     ("password", "PGPASSWORD"),
     ("port", "PGPORT"),
-    // Not a parameter of libpq.
+    // These two are no parameters of libpq.
     ("prepared_statements", ""),
+    ("shards", ""),
     ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
     ("sslcert", "PGSSLCERT"),
     ("sslkey", "PGSSLKEY"),
@@ -65,12 +66,16 @@ const UNSUPPORTED: [(&str, &str); 10] = [
     ("sslpassword", ""),
 ];
 
+/// Stands for the number of a shard, in any parameter but the password.
+const SHARD_PLACEHOLDER: &str = "{shard}";
+
 /// The environment of a process.
 pub(super) type Variables = BTreeMap<OsString, OsString>;
 /// A name and its value. A password need not be UTF-8.
 pub(super) type Pair = (String, Vec<u8>);
 
 /// The parameters that were given. An empty value counts as none.
+#[derive(Clone)]
 pub(super) struct Parameters {
     /// In the order of the text, followed by the environment variables.
     pairs: Vec<Pair>,
@@ -204,6 +209,17 @@ impl Parameters {
             app_data: on_windows("APPDATA").map(|directory| PathBuf::from(directory).join("postgresql")),
             login: login.and_then(|login| login.to_str()).map(str::to_owned),
         })
+    }
+
+    /// The parameters of the shard with this number. `None` if they have no place for it.
+    pub(super) fn of_shard(&self, number: usize) -> Option<Self> {
+        let mut own = self.clone();
+        for (_, value) in own.pairs.iter_mut().filter(|(name, _)| name != "password") {
+            if let Ok(text) = str::from_utf8(value) {
+                *value = text.replace(SHARD_PLACEHOLDER, &number.to_string()).into_bytes();
+            }
+        }
+        (own.pairs != self.pairs).then_some(own)
     }
 
     /// The directories in which to look for certificates and keys that are not configured, in order.

@@ -61,8 +61,11 @@ struct Unconfirmed<T> {
 impl Session {
     /// Checks the tables. Their identity must match `known`.
     pub(super) async fn open(link: Arc<Link>, known: Option<u64>) -> Result<Self, StoreError> {
+        let is_shard = link.settings.shard.is_some();
         let id = link
-            .run(Options::OPEN, |connection| async move { tables::open(&connection.client, known).await })
+            .run(Options::OPEN, |connection| async move {
+                tables::open(&connection.client, known, is_shard).await
+            })
             .await?;
         Ok(Self { id, link, holder: rand::random(), confirmed: 0, confirmed_at: Instant::now() })
     }

@@ -9,6 +9,7 @@ use tokio_postgres::{
 
 use super::{
     parameters::Parameters,
+    shards::Shard,
     tls::{Mode, Tls},
 };
 
@@ -28,6 +29,8 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(4);
 /// Default interval between TCP keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_COUNT: u32 = 3;
+/// Maximum shards of one URL.
+const SHARDS_MAX: usize = 256;
 
 /// The connection settings. They include a password, so the type does not implement `Debug`.
 pub(super) struct Settings {
@@ -45,6 +48,7 @@ pub(super) struct Settings {
     pub(super) passfiles: Vec<PathBuf>,
     /// The user to look for in the password file.
     pub(super) user: Option<String>,
+    pub(super) shard: Option<Shard>,
 }
 
 /// A server.
@@ -159,6 +163,26 @@ fn configure_keepalive(config: &mut Config, parameters: &Parameters) -> Result<(
 // === impl Settings ===
 
 impl Settings {
+    /// The settings of each shard, or of the only database.
+    pub(super) fn of_all(parameters: &Parameters) -> Result<Vec<Self>, String> {
+        let Some(count) = parameters.number("shards")? else {
+            return match parameters.of_shard(0) {
+                Some(_) => Err("with {shard}, add the number of shards, as in ?shards=8".to_owned()),
+                None => Ok(vec![Self::new(parameters)?]),
+            };
+        };
+        if !(2..=SHARDS_MAX).contains(&count) {
+            return Err(format!("shards has to be from 2 to {SHARDS_MAX}"));
+        }
+        let of_shard = |shard: Shard| {
+            let parameters = parameters.of_shard(shard.number);
+            let parameters =
+                parameters.ok_or("with shards, put {shard} into the database's name or the host")?;
+            Ok(Self { shard: Some(shard), ..Self::new(&parameters)? })
+        };
+        Shard::all(count).map(of_shard).collect()
+    }
+
     pub(super) fn new(parameters: &Parameters) -> Result<Self, String> {
         let (hosts, config, tls) = (hosts(parameters)?, config(parameters)?, Tls::new(parameters)?);
         if tls.mode == Mode::Disable && !hosts.iter().all(Host::is_local) {
@@ -185,6 +209,7 @@ impl Settings {
             passfiles: parameters.passfiles()?,
             config,
             tls,
+            shard: None,
         })
     }
 

@@ -18,9 +18,11 @@ use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use qmesh::{
     Receiver, Sender,
     durable::{Applied, Found, Listed, Operation, Place, Row, Store, StoreError, Table},
+    server::TaskGroup,
 };
 use tokio_postgres::types::{ToSql, Type};
 
@@ -34,12 +36,14 @@ use super::{
     connection::Parameter,
     failure::Failure,
     link::{Lane, Link, Options},
-    settings::Settings,
+    shards::{self, Heartbeat},
 };
+use crate::sharded::Sharded;
 
 /// How long opening and the periodic scans wait for a server. Their error tells `doctor` the cause of an outage.
 const REPORTED_OUTAGE: Duration = Duration::from_secs(5);
 
+const OPENING: Options = Options { outage_max: REPORTED_OUTAGE, ..Options::OPEN };
 const LOOKUP: Options = Options { lane: Lane::Second, ..Options::READ };
 const SCAN: Options = Options {
     outage_max: REPORTED_OUTAGE,
@@ -75,15 +79,32 @@ const EXPIRE: &str = "
 pub(super) struct PostgresTable {
     /// The id of the service's row in `qmesh_stores`.
     store: i64,
-    link: Link,
+    link: Arc<Link>,
     committer: Committer,
     replies: Lookups,
+    _heartbeat: Option<Heartbeat>,
 }
 
 #[async_trait]
 impl Store for Postgres {
     async fn open(&self, place: Place<'_>) -> Result<Arc<dyn Table>, StoreError> {
-        Ok(Arc::new(PostgresTable::open(Arc::clone(&self.link.settings), place.service).await?))
+        let (links, mut opening) = (self.new_links(), Vec::new());
+        Box::pin(shards::open(&links, OPENING)).await?;
+        for link in links {
+            opening.push(PostgresTable::open(link, place.service));
+        }
+        let tables = try_join_all(opening).await?.into_iter();
+        let mut tables = Vec::from_iter(tables.map(|table| Arc::new(table) as Arc<dyn Table>));
+        Ok(if tables.len() == 1 { tables.remove(0) } else { Arc::new(Sharded::new(tables)) })
+    }
+}
+
+impl Postgres {
+    /// Creates the links of one service, one for each shard.
+    fn new_links(&self) -> Vec<Arc<Link>> {
+        let tasks = TaskGroup::default();
+        let settings = self.databases.iter().map(|database| Arc::clone(&database.link.settings));
+        settings.map(|settings| Arc::new(Link::new(settings, tasks.clone()))).collect()
     }
 }
 
@@ -94,13 +115,16 @@ impl From<Failure> for StoreError {
 }
 
 impl PostgresTable {
-    async fn open(settings: Arc<Settings>, service: &str) -> Result<Self, Failure> {
-        let (link, options) = (Link::new(settings), Options { outage_max: REPORTED_OUTAGE, ..Options::OPEN });
-        let store = link
-            .run(options, |connection| async move { schema::open(&connection.client, service).await })
+    async fn open(link: Arc<Link>, service: &str) -> Result<Self, Failure> {
+        let is_shard = link.settings.shard.is_some();
+        let store =
+            link.run(OPENING, |connection| async move {
+                schema::open(&connection.client, service, is_shard).await
+            })
             .await?;
         link.warn_if_unsafe();
-        Ok(Self { store, link, committer: Committer::new(store), replies: Lookups::new(store) })
+        let (committer, replies) = (Committer::new(store), Lookups::new(store));
+        Ok(Self { store, _heartbeat: Heartbeat::start(&link), link, committer, replies })
     }
 
     /// Runs a statement whose first parameter is the store.
@@ -123,8 +147,12 @@ impl Table for PostgresTable {
         self.store.cast_unsigned()
     }
 
-    fn task_group(&self) -> Option<qmesh::server::TaskGroup> {
+    fn task_group(&self) -> Option<TaskGroup> {
         Some(self.link.tasks.clone())
+    }
+
+    fn has_asynchronous_standbys(&self) -> bool {
+        self.link.has_asynchronous_standbys()
     }
 
     fn location(&self) -> String {

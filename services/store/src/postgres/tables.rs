@@ -7,6 +7,8 @@ use tokio_postgres::{Client, Row, types::Type};
 use super::{
     connection::{Connection, EXPECT_COMMIT},
     failure::Failure,
+    link::HAS_ASYNCHRONOUS_STANDBYS,
+    shards::{self, SHARD_FORMAT},
 };
 use crate::format::check_format;
 
@@ -20,7 +22,10 @@ pub(super) const ID_ROW: &str = "qmesh store id";
 /// Prevents instances that start at the same time from racing to create the tables.
 const LOCK: &str = "SELECT pg_advisory_xact_lock(hashtext('qmesh_mailboxes'))";
 const TABLES: [&str; 3] = ["qmesh_format", "qmesh_mailboxes", "qmesh_rows"];
-const MISSING: &str = "SELECT name FROM unnest($1) AS name WHERE to_regclass(name) IS NULL";
+/// `to_regclass` would miss a table that was created while this transaction waited for an advisory lock.
+const MISSING: &str = "
+    SELECT wanted FROM unnest($1) AS wanted
+    WHERE NOT EXISTS (SELECT FROM pg_class WHERE relname = wanted::name AND pg_table_is_visible(oid))";
 /// Creates the tables. This needs the privilege CREATE even if they exist.
 const CREATE: &str = "
     CREATE TABLE IF NOT EXISTS qmesh_format (version integer PRIMARY KEY);
@@ -45,8 +50,12 @@ const SWAP_OWNER: &str = "
 /// Checks the tables within a transaction and returns the store's identity. `known` is the identity from an
 /// earlier connection. If it is `None`, this also creates the tables in an empty database, and assigns an
 /// identity if the store has none.
-pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Failure> {
+pub(super) async fn open(client: &Client, known: Option<u64>, is_shard: bool) -> Result<u64, Failure> {
     client.batch_execute(LOCK).await?;
+    if !is_shard {
+        shards::check_is_none(client).await?;
+    }
+    let latest = if is_shard { SHARD_FORMAT } else { FORMAT };
     let mut missing = missing(client, &TABLES).await?;
     if missing == TABLES && known.is_none() {
         client.batch_execute(CREATE).await?;
@@ -54,7 +63,8 @@ pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Fai
     }
     // Check the format before reporting missing tables, because a later format may have other tables.
     if missing.iter().all(|name| name != TABLES[0]) {
-        check_format(format(client).await?, FORMAT).map_err(|why| Failure::Permanent(why.to_string()))?;
+        check_format(format(client, latest).await?, latest)
+            .map_err(|why| Failure::Permanent(why.to_string()))?;
     }
     if !missing.is_empty() {
         let missing = missing.join(", ");
@@ -102,8 +112,10 @@ pub(super) async fn swap_owner(
         .map(drop)
 }
 
-pub(super) async fn owner(connection: Arc<Connection>) -> Result<String, Failure> {
-    owner_in(&connection.client.query_typed_one(OWNER, &[(&OWNER_ROW, Type::TEXT)]).await?)
+/// Returns a row for [`owner_in`], which also tells about the standbys.
+pub(super) async fn owner(connection: Arc<Connection>) -> Result<Row, Failure> {
+    let query = format!("{OWNER}, {HAS_ASYNCHRONOUS_STANDBYS}");
+    Ok(connection.client.query_typed_one(&query, &[(&OWNER_ROW, Type::TEXT)]).await?)
 }
 
 /// Reads a row with the owner of a store, and whether the role may write to it. So a node without calls notices
@@ -118,12 +130,12 @@ pub(super) fn owner_in(row: &Row) -> Result<String, Failure> {
 }
 
 /// Returns the format of the tables. New tables get the latest format.
-async fn format(client: &Client) -> Result<u32, tokio_postgres::Error> {
+async fn format(client: &Client, latest: u32) -> Result<u32, tokio_postgres::Error> {
     let found = client.query_typed_one("SELECT max(version) FROM qmesh_format", &[]).await?;
     if let Some(found) = found.try_get::<_, Option<i32>>(0)? {
         return Ok(found.cast_unsigned());
     }
     let first = "INSERT INTO qmesh_format VALUES ($1) ON CONFLICT DO NOTHING";
-    client.query_typed(first, &[(&FORMAT.cast_signed(), Type::INT4)]).await?;
-    Ok(FORMAT)
+    client.query_typed(first, &[(&latest.cast_signed(), Type::INT4)]).await?;
+    Ok(latest)
 }

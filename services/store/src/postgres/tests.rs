@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use super::{tls::Mode, *};
 
 fn settings(text: &str, variables: &[(&str, &str)]) -> Arc<Settings> {
-    Postgres::with_variables(text, variables.iter().copied()).unwrap().link.settings.clone()
+    Postgres::with_variables(text, variables.iter().copied()).unwrap().databases[0].link.settings.clone()
 }
 
 fn hosts(text: &str, variables: &[(&str, &str)]) -> String {
@@ -153,4 +153,25 @@ fn the_first_matching_line_of_a_password_file_is_used() {
     assert_eq!(find("::1", "bob").unwrap(), "six");
     assert_eq!(find("db", "bob").unwrap(), "any");
     assert_eq!(find("#db", "eve"), None);
+}
+
+#[test]
+fn the_number_of_a_shard_replaces_its_placeholder_except_in_the_password() {
+    let store = Postgres::at("postgres://ada:{shard}@db{shard}.example,other/shop_{shard}?shards=3").unwrap();
+    let last = &store.databases[2].link.settings;
+    assert_eq!((store.databases.len(), &*last.hosts[0].name), (3, "db2.example"));
+    assert_eq!(
+        (last.config.get_dbname(), last.config.get_password()),
+        (Some("shop_2"), Some(&b"{shard}"[..]))
+    );
+    for (url, reason) in [
+        ("postgres:///shop_{shard}", "add the number of shards"),
+        ("postgres:///shop?shards=2", "put {shard} into"),
+        ("postgres:///shop_{shard}?shards=1", "from 2 to 256"),
+        ("postgres:///shop_{shard}?shards=257", "from 2 to 256"),
+        ("postgres:///shop_{shard}?shards=many", "whole number"),
+    ] {
+        let error = Postgres::at(url).unwrap_err().to_string();
+        assert!(error.contains(reason), "{url}: {error}");
+    }
 }

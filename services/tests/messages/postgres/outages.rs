@@ -85,7 +85,7 @@ async fn a_store_reconnects_to_postgres_and_stays_fenced() {
 
     server.crash();
     tokio::time::pause();
-    assert_fails(try_write(&mut next, 5).await, "unavailable for 30 s");
+    assert_fails(try_write(&mut next, 5).await, "unavailable for 90 s");
 }
 
 #[tokio::test]

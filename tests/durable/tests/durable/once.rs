@@ -152,6 +152,28 @@ async fn a_stored_reply_outlasts_a_suspend_by_ten_minutes() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stored_reply_expires_although_its_service_restarts_every_few_minutes() {
+    let directory = tempfile::tempdir().unwrap();
+    let mesh = Mesh::builder().nodes(1).furnish(move |_, node| {
+        let store = Embedded::file(directory.path().join("state"));
+        node.serve(CounterServer::per_key(|_| Count::default()).durable(store))
+    });
+    let mesh = mesh.build().await;
+    let counter = |key| mesh.client::<CounterClient>(0).by_key(key);
+    assert_eq!(counter("stock").add().idempotency_key("k").await, Ok(1));
+    mesh.inject(Fault::ClockJump(0, 48 * 3_600_000)).await;
+    // It outlasts the outage by ten minutes with writes.
+    for (starts, count) in [(5, 1), (7, 2)] {
+        for _ in 0..starts {
+            mesh.restart(0).await;
+            counter("other").add().await.unwrap();
+            sleep(Duration::from_secs(61)).await;
+        }
+        assert_eq!(counter("stock").add().idempotency_key("k").await, Ok(count));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_suspended_caller_retries_only_while_its_key_is_remembered() {
     for (hours, expected) in [(8, Ok(2)), (48, Err(Outcome::Unknown))] {
         let store = MemoryStore::new();

@@ -101,7 +101,8 @@ async fn a_canary_serves_while_no_stable_instance_is_left() {
     sleep(secs(20)).await;
     assert_eq!(fleet.calls_of_new().await, [100, 20]);
     assert!(status(&fleet).await.percent > 99.0 && !has_finding(&fleet, "no_instance_in_use").await);
-    assert!(matches!(refusal(&fleet, apply("# Without the line.")).await, ChangeError::Unsafe(_)));
+    fleet.submit(CALLER, fleet.mesh.authority(), apply("# Without the line.")).await.unwrap();
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
     fleet.mesh.mend().await;
     assert!(matches!(fleet.calls_of_new().await, [1..25, 0]));
 }

@@ -208,3 +208,18 @@ async fn ejection_follows_its_settings() {
 }
 
 size::also_in_full!(a_share_of_5_percent_holds_at_every_load_and_on_nodes_that_serve);
+
+#[tokio::test(start_paused = true)]
+async fn a_split_holds_for_keys_and_moves_only_those_that_it_must() {
+    let fleet = Fleet::start().await;
+    let mut at_new = Vec::new();
+    for shares in ["1 = 99, 2 = 1", "1 = 1, 2 = 1"] {
+        fleet.apply(&format!("{SERVICE}\nsplit = {{ {shares} }}")).await;
+        let read =
+            async |key: u32| fleet.client(CALLER).by_key(&key.to_string()).read().await.unwrap() == NEW;
+        at_new.push(futures_util::future::join_all((0..1000).map(read)).await);
+    }
+    let counts = Vec::from_iter(at_new.iter().map(|keys| keys.iter().filter(|is_new| **is_new).count()));
+    assert!(matches!(counts[..], [2..25, 440..560]), "{counts:?}");
+    assert!(at_new[0].iter().zip(&at_new[1]).all(|(before, after)| before <= after));
+}

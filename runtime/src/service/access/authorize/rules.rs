@@ -9,6 +9,7 @@ use crate::{
     call::{
         Caller,
         pattern::{CallPattern, CallerPattern, RuleError, glob_matches},
+        released::allowed_by,
     },
     service::access::authorize::Decision,
 };
@@ -162,9 +163,13 @@ impl Rules {
         service: &str,
         method: &str,
     ) -> Verdict {
-        let first =
-            |rules: &[Rule]| rules.iter().position(|rule| rule.matches(&matches_caller, service, method));
-        Verdict { allowed_by: first(&self.allow), denied_by: first(&self.deny) }
+        let first = |rules: &[Rule], service: &str, method: &str| {
+            rules.iter().position(|rule| rule.matches(&matches_caller, service, method))
+        };
+        Verdict {
+            allowed_by: allowed_by(service, method, |service, method| first(&self.allow, service, method)),
+            denied_by: first(&self.deny, service, method),
+        }
     }
 }
 

@@ -59,10 +59,7 @@ struct Mesh {
 impl Mesh {
     fn new() -> Self {
         let listed = |number: u8| Listing {
-            instance: Instance {
-                candidate: Candidate { node: node(number.into()), weight: 1 },
-                incarnation: 1,
-            },
+            instance: Instance { candidate: Candidate::new(node(number.into()), 1), incarnation: 1 },
             is_ready: true,
             is_offered: true,
         };

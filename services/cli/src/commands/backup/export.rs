@@ -1,46 +1,60 @@
-//! `qmesh backup`. All instances hold back their commits while the snapshots start, so the backup shows what a
-//! crash of the whole mesh would have left.
+//! `qmesh backup`. It copies the mailboxes first. While durable services hold back their commits, it then starts their
+//! snapshots, and reads only the newest messages.
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    pin::pin,
     process::ExitCode,
     time::Duration,
 };
 
 use anyhow::Context as _;
-use futures_util::future::try_join_all;
-use qmesh_services::mailbox;
+use qmesh::policy::ChangeError;
+use qmesh_services::mailbox::{
+    self,
+    backup::{__cli::Spool, BackupError, Backups, Contents},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
-    output::OutputFormat,
+    output::{self, OutputFormat},
     text,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::{
     fs::{self, File},
-    sync::mpsc,
-    time::timeout,
+    time::Instant,
 };
 
-use super::{FORMAT, MAILBOXES_FILE, MANIFEST_FILE, Manifest, POLICY_FILE, state_file, with_hint};
+use super::{
+    FORMAT, MAILBOXES_FILE, MANIFEST_FILE, Manifest, completeness::Inventory, policy, progress, state_file,
+    with_hint,
+};
 use crate::{
     commands::{
-        mailbox::backup::{InstanceArgs, describe_damage, explain},
+        mailbox::backup::{Connections, InstanceArgs, describe_damage, explain},
         state::{
-            backup::{check_for_damage, start_export, write_lines},
+            backup::check_for_damage,
             connection::ADMIN_PREFIX,
             instances::{Instances, MeshTarget},
             print::report,
+            snapshots::{DEFAULT_HOLD_MAX, Exported, export_at_one_instant},
         },
     },
-    output_file::{create_temporary_directory, persist_directory},
+    connect::Target,
+    output_file::{create_temporary_directory, other_temporary_directories, persist_directory},
     parse::{durations, paths},
 };
 
-/// How often a hold is renewed.
-const HOLD_RENEWAL: Duration = Duration::from_millis(500);
+/// How long a backup waits for an unavailable mailbox instance before the hold.
+const MAILBOX_WAIT: Duration = Duration::from_secs(5);
+/// The same during the hold.
+const HELD_MAILBOX_WAIT: Duration = Duration::from_millis(500);
+/// Maximum passes over the mailboxes before the hold.
+const PASSES_MAX: usize = 8;
+/// The hold begins after a pass that takes less than this.
+const SHORT_PASS: Duration = Duration::from_millis(200);
+/// The messages that have been read so far. The finished backup does not have this file.
+const SPOOL_FILE: &str = "mailboxes.spool";
 
 /// Arguments of `qmesh backup`.
 #[derive(Debug, clap::Args)]
@@ -56,11 +70,28 @@ pub(crate) struct Args {
     /// Only these durable services; mailbox.Mailbox stands for the mailboxes (default: everything that runs).
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
-    /// Fail instead of delaying durable calls for longer than this. They wait while the mailboxes are read.
-    #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds, default_value = "10s")]
-    hold_max: Duration,
+    /// Fail instead of delaying durable calls for longer than this. They wait while the snapshots start (default: 5s).
+    #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
+    hold_max: Option<Duration>,
     #[command(flatten)]
     mesh: MeshTarget,
+}
+
+/// What a backup has written.
+struct Written {
+    manifest: Manifest,
+    damaged_messages: u64,
+    /// Why the backup lacks the state of the policy.
+    unsaved_policy: Option<ChangeError>,
+    held: Duration,
+    /// `None` if the command names its services.
+    inventory: Option<Inventory>,
+}
+
+/// The mailboxes, while they are copied.
+struct Mailboxes {
+    backups: Backups<Connections>,
+    spool: Spool<File>,
 }
 
 /// Runs the command.
@@ -69,96 +100,150 @@ pub(crate) struct Args {
 /// An instance is unavailable, or the directory cannot be written.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let temporary = create_temporary_directory(&args.directory)?;
-    let written = Box::pin(write(&args, temporary.path(), output)).await;
-    let (manifest, damaged) = written.map_err(|error| with_hint(error, "no backup was written"))?;
+    // The parent may be writable, but not readable.
+    for other in other_temporary_directories(&temporary).unwrap_or_default() {
+        output::notice(
+            &format!("unless another backup is running, delete the incomplete {}", text::path(&other)),
+            output,
+        );
+    }
+    let written = tokio::select! {
+        biased;
+        written = Box::pin(write(&args, temporary.path(), output)) => written,
+        never = progress::show(temporary.path(), output) => match never {},
+    };
+    let Written { manifest, damaged_messages, unsaved_policy, held, inventory } =
+        written.map_err(|error| with_hint(error, "no backup was written"))?;
     persist_directory(temporary, &args.directory)
         .with_context(|| format!("{} cannot be written", text::path(&args.directory)))?;
-    report(&json!(manifest), &manifest.summary("saved"), output)?;
-    anyhow::ensure!(damaged == 0, Problem::new(Exit::Failed, describe_damage(damaged)));
+    inventory.iter().for_each(Inventory::remember);
+    let (mut facts, held_ms) = (json!(manifest), u64::try_from(held.as_millis())?);
+    facts["held_ms"] = held_ms.into();
+    report(&facts, &manifest.summary("saved"), output)?;
+    if !manifest.services.is_empty() {
+        output::notice_on_terminal(
+            &format!("durable calls have waited for {}", text::duration_ms(held_ms)),
+            output,
+        );
+    }
+    anyhow::ensure!(damaged_messages == 0, Problem::new(Exit::Failed, describe_damage(damaged_messages)));
     manifest.services.values().try_for_each(check_for_damage)?;
+    if let Some(why) = unsaved_policy {
+        let what =
+            format!("the backup is written, but lacks the policy's drains, rollouts and aborts: {why}");
+        return Err(Problem::new(Exit::Failed, what).into());
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the manifest, and the number of damaged messages.
-async fn write(args: &Args, directory: &Path, output: OutputFormat) -> anyhow::Result<(Manifest, u64)> {
-    let (is_whole, target) = (args.services.is_empty(), &args.mesh.target);
+async fn write(args: &Args, directory: &Path, output: OutputFormat) -> anyhow::Result<Written> {
+    let (mut instances, mut has_mailboxes, mut inventory) = Box::pin(connect(args)).await?;
+    let mut mailboxes = None;
+    if has_mailboxes {
+        let mut opened = Box::pin(Mailboxes::open(&args.mesh.target, directory, output)).await?;
+        if !instances.services.is_empty() {
+            opened = Box::pin(opened.prepare_for_hold()).await?;
+            // Instances may have come and gone during the copy.
+            instances.close().await;
+            (instances, has_mailboxes, inventory) = Box::pin(connect(args)).await?;
+            anyhow::ensure!(has_mailboxes, unread(&BackupError::Moved));
+        }
+        mailboxes = Some(opened);
+    }
+    let mut manifest = Manifest {
+        format: FORMAT,
+        services: BTreeMap::new(),
+        messages: None,
+        has_policy: false,
+        policy_checksum: None,
+    };
+    let mut unsaved_policy = None;
+    if args.services.is_empty() {
+        unsaved_policy = Box::pin(policy::save(&mut instances.entry, directory, &mut manifest)).await?;
+    }
+    let mut files = Vec::new();
+    for service in instances.services.keys() {
+        files.push((service.clone(), File::create_new(state_file(directory, service)).await?));
+    }
+    // A message that an entity has yet to handle must not be acknowledged before it is read.
+    let read_newest = async {
+        let Some(mailboxes) = &mut mailboxes else { return Ok(()) };
+        Box::pin(mailboxes.update()).await
+    };
+    let hold_max = args.hold_max.unwrap_or(DEFAULT_HOLD_MAX);
+    let Exported { trailers, held } =
+        Box::pin(export_at_one_instant(&mut instances, files, hold_max, read_newest)).await?;
+    instances.close().await;
+    let mut contents = Contents::default();
+    if let Some(mailboxes) = mailboxes {
+        contents = Box::pin(mailboxes.write(directory)).await?;
+        manifest.messages = Some(contents.all_messages());
+    }
+    manifest.services = trailers;
+    fs::write(directory.join(MANIFEST_FILE), format!("{:#}\n", json!(manifest))).await?;
+    Ok(Written { manifest, damaged_messages: contents.damaged, unsaved_policy, held, inventory })
+}
+
+/// Connects to the durable services, and checks that none is missing. Also returns whether the backup has mailboxes.
+async fn connect(args: &Args) -> anyhow::Result<(Instances, bool, Option<Inventory>)> {
+    let is_whole = args.services.is_empty();
     let is_named = |service: &str| args.services.iter().any(|named| named == service);
     let durable = Vec::from_iter(args.services.iter().filter(|it| *it != mailbox::SERVICE).cloned());
-    let mut instances = Instances::connect(target, (!is_whole).then_some(&durable)).await?;
+    let mut instances = Instances::connect(&args.mesh.target, (!is_whole).then_some(&durable)).await?;
     let is_covered = |service: &str| match service.strip_prefix(ADMIN_PREFIX) {
         Some(durable) => is_whole || is_named(durable),
         None => is_whole && service == mailbox::SERVICE,
     };
     instances.require_all_nodes(&args.mesh, is_covered).await?;
-    let has_mailboxes = is_named(mailbox::SERVICE)
-        || (is_whole && instances.entry.services().await?.iter().any(|it| it.name == mailbox::SERVICE));
-    if is_whole {
-        // The export of the mailboxes checks their instances itself.
-        instances.require_all_stores(|service| !has_mailboxes || service != mailbox::SERVICE).await?;
+    if !is_whole {
+        return Ok((instances, is_named(mailbox::SERVICE), None));
     }
-    let nothing = Problem::new(Exit::NotSent, "no node serves mailboxes or a durable service");
-    anyhow::ensure!(has_mailboxes || !instances.services.is_empty(), nothing);
-    let policy = if is_whole { instances.entry.policy_status().await?.source } else { String::new() };
-    if !policy.is_empty() {
-        fs::write(directory.join(POLICY_FILE), &policy).await?;
-    }
-    let mailboxes =
-        if has_mailboxes { Some(Box::pin(InstanceArgs::of(target).open(None, output)).await?) } else { None };
-    let mut contents = None;
-    // A message that an entity has yet to handle must not be acknowledged before it is read.
-    let read_mailboxes = async {
-        if let Some((mut backups, _bar)) = mailboxes {
-            let exported =
-                Box::pin(backups.export(File::create(directory.join(MAILBOXES_FILE)).await?)).await;
-            contents = Some(exported.map_err(|error| explain(&error, "the mailboxes were not read"))?);
-        }
-        Ok(())
-    };
-    let services = Box::pin(snapshot(&mut instances, directory, args.hold_max, read_mailboxes)).await?;
-    instances.close().await;
-    let messages = contents.as_ref().map(|contents| contents.all_messages());
-    let manifest = Manifest { format: FORMAT, services, messages, has_policy: !policy.is_empty() };
-    fs::write(directory.join(MANIFEST_FILE), format!("{:#}\n", json!(manifest))).await?;
-    Ok((manifest, contents.map_or(0, |contents| contents.damaged)))
+    let mut servers =
+        BTreeMap::from_iter(instances.services.iter().map(|(it, nodes)| (it.clone(), nodes[0].clone())));
+    let mailboxes = instances.entry.services().await?.into_iter().filter(|it| it.name == mailbox::SERVICE);
+    servers.extend(mailboxes.filter_map(|mut it| Some((it.name, it.nodes.pop()?))));
+    let (has_mailboxes, is_empty) = (servers.contains_key(mailbox::SERVICE), servers.is_empty());
+    // The export of the mailboxes checks their instances itself.
+    instances.require_all_stores(|service| !has_mailboxes || service != mailbox::SERVICE).await?;
+    let inventory = Inventory::new(&args.mesh, servers)?;
+    inventory.check(&mut instances, &args.mesh).await?;
+    anyhow::ensure!(!is_empty, Problem::new(Exit::NotSent, "no node serves mailboxes or a durable service"));
+    Ok((instances, has_mailboxes, Some(inventory)))
 }
 
-/// Exports all services as of one instant, and runs `while_held` before their commits continue. Returns the trailers.
-async fn snapshot(
-    instances: &mut Instances,
-    directory: &Path,
-    hold_max: Duration,
-    while_held: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<BTreeMap<String, Value>> {
-    if instances.services.is_empty() {
-        return while_held.await.map(|()| BTreeMap::new());
+impl Mailboxes {
+    async fn open(target: &Target, directory: &Path, output: OutputFormat) -> anyhow::Result<Self> {
+        let mut backups = InstanceArgs::of(target).open(None, output).await?.0.retry_deadline(MAILBOX_WAIT);
+        let file =
+            File::options().read(true).write(true).create_new(true).open(directory.join(SPOOL_FILE)).await?;
+        let spool = backups.spool(file).await.map_err(|error| unread(&error))?;
+        Ok(Self { backups, spool })
     }
-    let (before, mut exports) = (instances.hold(true).await?, Vec::new());
-    // Each export has a sender until its snapshot is fixed.
-    let (unfixed, mut all_fixed) = mpsc::channel::<()>(1);
-    for service in Vec::from_iter(instances.services.keys().cloned()) {
-        let (lines, unfixed) = (start_export(instances.any(&service)).await?, unfixed.clone());
-        exports.push(async move {
-            let file = File::create_new(state_file(directory, &service)).await?;
-            anyhow::Ok((service, write_lines(lines, file, unfixed).await?["end"].take()))
-        });
-    }
-    drop(unfixed);
-    let holding = async {
-        let mut held = pin!(timeout(hold_max, async { tokio::join!(all_fixed.recv(), while_held).1 }));
-        let result = loop {
-            match timeout(HOLD_RENEWAL, &mut held).await {
-                Ok(result) => break result,
-                Err(_is_due) => drop(instances.hold(true).await?),
+
+    /// Copies until few messages remain.
+    async fn prepare_for_hold(mut self) -> anyhow::Result<Self> {
+        for _ in 0..if self.spool.is_incremental() { PASSES_MAX } else { 0 } {
+            let started = Instant::now();
+            Box::pin(self.update()).await?;
+            if started.elapsed() < SHORT_PASS {
+                break;
             }
-        };
-        let after = instances.hold(false).await?;
-        result.map_err(|_late| {
-            let hint = "raise --hold-max, or wait until the mailboxes have a smaller backlog";
-            Problem::new(Exit::Failed, "the backup has delayed durable calls for too long").hint(hint)
-        })??;
-        let changed = Problem::new(Exit::Failed, "an instance has started or committed during the backup");
-        anyhow::ensure!(before == after && instances.are_unchanged().await?, changed.hint("try again"));
-        Ok(())
-    };
-    Ok(BTreeMap::from_iter(tokio::try_join!(try_join_all(exports), holding)?.0))
+        }
+        Ok(Self { backups: self.backups.retry_deadline(HELD_MAILBOX_WAIT), ..self })
+    }
+
+    async fn update(&mut self) -> anyhow::Result<()> {
+        Ok(self.backups.update(&mut self.spool).await.map_err(|error| unread(&error))?)
+    }
+
+    async fn write(self, directory: &Path) -> anyhow::Result<Contents> {
+        let file = File::create_new(directory.join(MAILBOXES_FILE)).await?;
+        let contents = self.spool.write(file).await.context("the mailboxes cannot be written")?;
+        fs::remove_file(directory.join(SPOOL_FILE)).await?;
+        Ok(contents)
+    }
+}
+
+fn unread(error: &BackupError) -> Problem {
+    explain(error, "the mailboxes were not read")
 }

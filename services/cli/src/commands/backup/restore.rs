@@ -1,4 +1,4 @@
-//! `qmesh restore`. It verifies every file, pauses the services, imports them, and only then resumes them.
+//! `qmesh restore`. It verifies every file, restores the policy, pauses the services, imports them, and only then resumes them.
 
 use std::{
     collections::BTreeSet,
@@ -13,10 +13,10 @@ use qmesh_terminal::{
     output::{self, OutputFormat},
     text,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::fs::File;
 
-use super::{FORMAT, MAILBOXES_FILE, MANIFEST_FILE, Manifest, POLICY_FILE, state_file, with_hint};
+use super::{MAILBOXES_FILE, Manifest, policy, read_manifest, state_file, with_hint};
 use crate::{
     commands::{
         mailbox::{
@@ -30,7 +30,7 @@ use crate::{
             print::report,
         },
     },
-    parse::{encoding, paths},
+    parse::paths,
 };
 
 /// Arguments of `qmesh restore`.
@@ -64,6 +64,9 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         let opening = InstanceArgs::of(&args.mesh.target).open(manifest.messages, output);
         mailboxes = Some(Box::pin(opening).await.map_err(unchanged)?);
     }
+    // First, so that no restored reminder or outbox reaches an aborted version.
+    let restoring = policy::restore_if_possible(directory, &manifest, &args.mesh.target, output);
+    let has_policy = Box::pin(restoring).await.map_err(|error| with_hint(error, "no data was restored"))?;
     let importing = async {
         instances.set_paused(true, true).await?;
         for service in manifest.services.keys() {
@@ -86,7 +89,9 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Box::pin(importing).await.map_err(|error| with_hint(error, paused))?;
     let restored = "everything is restored; finish with `qmesh state resume --all`";
     instances.set_paused(false, true).await.map_err(|error| with_hint(error, restored))?;
-    report(&json!(manifest), &manifest.summary("restored"), output)?;
+    let mut facts = json!(manifest);
+    facts["lacks_policy"] = (!has_policy).into();
+    report(&facts, &manifest.summary("restored"), output)?;
     let abouts =
         instances.entry.abouts().await.context("the restore is complete, but a later query failed")?;
     instances.close().await;
@@ -96,31 +101,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             output,
         );
     }
-    if manifest.has_policy {
-        let policy = text::path(&directory.join(POLICY_FILE));
-        output::notice(
-            &format!("the policy needs the CA's signature: `qmesh policy apply {policy}`"),
-            output,
-        );
-    }
     Ok(ExitCode::SUCCESS)
-}
-
-fn read_manifest(directory: &Path) -> Result<Manifest, Problem> {
-    let file = directory.join(MANIFEST_FILE);
-    let invalid = |why: &dyn std::fmt::Display| {
-        Problem::usage(format!("{} cannot be read: {why}", text::path(&file))).hint(
-            "name a directory from `qmesh backup`; `qmesh state import` and `mailbox import` take one file",
-        )
-    };
-    let text = encoding::read_file(&file).map_err(|why| invalid(&why))?;
-    let manifest: Value = serde_json::from_str(&text).map_err(|why| invalid(&why))?;
-    if let Some(format) = manifest["format"].as_u64().filter(|format| *format != u64::from(FORMAT)) {
-        return Err(Problem::usage(format!(
-            "the backup has format {format}, which needs a later version of qmesh"
-        )));
-    }
-    serde_json::from_value(manifest).map_err(|why| invalid(&why))
 }
 
 /// Checks that the files are whole and belong together, and that the mesh can take them.
@@ -132,6 +113,7 @@ async fn verify(args: &Args, manifest: &Manifest) -> anyhow::Result<Instances> {
         let contents = check(input).await.with_context(|| text::path(&file))?;
         anyhow::ensure!(contents.all_messages() == messages, foreign(&file));
     }
+    policy::read(&args.directory, manifest)?;
     let names = Vec::from_iter(manifest.services.keys().cloned());
     let mut instances = Instances::connect(&args.mesh.target, Some(&names)).await?;
     let is_covered =

@@ -67,7 +67,8 @@ pub(crate) struct Args {
     /// Reject sends when free disk space is below this many MiB (default: 64).
     #[arg(long, value_name = "MIB")]
     disk_reserve: Option<u32>,
-    /// Maximum number of messages on this node (default: 10000000). Twenty deduplication ids count as one.
+    /// Maximum number of messages on this node (default: 10000000, or what half of its memory holds).
+    /// Twenty deduplication ids count as one.
     #[arg(long, value_name = "NUMBER")]
     rows_max: Option<usize>,
     /// Deduplication window: a repeated message id within this time is not stored again (default: 10m).

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use qmesh::{__cli::args::NodeArgs, Rules};
 use qmesh_gateway::__cli::GatewayArgs;
-use qmesh_replicas::{OWNED_BYTES_MAX, ReplicaService, Right};
+use qmesh_replicas::{ReplicaService, Right};
 use qmesh_services::store::Configured;
 use qmesh_terminal::output::OutputFormat;
 
@@ -28,9 +28,10 @@ pub(crate) struct Args {
     /// A service whose method `check` decides the right of each client, within what --read and --write allow.
     #[arg(long, value_name = "SERVICE", value_parser = parse_service)]
     authorizer: Option<String>,
-    /// The memory for the open maps and documents that this node owns, in MiB.
-    #[arg(long, value_name = "MIB", default_value_t = OWNED_BYTES_MAX >> 20)]
-    owner_memory: usize,
+    /// The memory for the open maps and documents that this node owns, in MiB (default: 1024, or a quarter of its
+    /// memory if that is less).
+    #[arg(long, value_name = "MIB")]
+    owner_memory: Option<usize>,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     #[command(flatten)]
@@ -70,7 +71,10 @@ fn parse_service(text: &str) -> Result<String, &'static str> {
 
 pub(super) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let Args { read, write, authorizer, owner_memory, node, gateway } = args;
-    let mut service = ReplicaService::new(Configured).memory_max(owner_memory.saturating_mul(1 << 20));
+    let mut service = ReplicaService::new(Configured);
+    if let Some(mib) = owner_memory {
+        service = service.memory_max(mib.saturating_mul(1 << 20));
+    }
     if !read.is_empty() || !write.is_empty() {
         service = service.access(move |caller, name| {
             let grants = |grants: &[Grant]| grants.iter().any(|grant| grant.matches(caller, name));

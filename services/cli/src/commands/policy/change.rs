@@ -29,7 +29,7 @@ const SEE_STATUS: &str = "`qmesh policy status` shows what is in force";
 /// A signing key, and a node that takes its changes.
 pub(crate) struct Editor {
     pub(super) key: SigningKey,
-    dir: OperatorDir,
+    pub(super) dir: OperatorDir,
     pub(crate) node: ControlClient,
     /// See [`ChangeRequest`].
     pub(super) replaces: Vec<u64>,
@@ -50,7 +50,8 @@ impl Editor {
     /// The change is refused, or the node stops responding.
     pub(crate) async fn change(&mut self, change: Change) -> anyhow::Result<(bool, PolicyStatus)> {
         // A file ends the lockout of a mesh that has lost its state, so the revocations go first.
-        if let (Change::Apply(_), SigningKey::Operator(operator)) = (&change, &self.key) {
+        if let (Change::Apply(_) | Change::Restore(_), SigningKey::Operator(operator)) = (&change, &self.key)
+        {
             for list in self.dir.revocations(operator.credentials()) {
                 self.node.revoke(&list).await?;
             }
@@ -66,7 +67,11 @@ impl Editor {
                     let what = "a concurrent change has replaced this one, or conflicts with it";
                     return Err(Problem::new(Exit::Failed, what).hint(SEE_STATUS).into());
                 }
-                self.dir.record(self.node.node(), &status, matches!(change, Change::Apply(_)));
+                self.dir.record(
+                    self.node.node(),
+                    &status,
+                    matches!(change, Change::Apply(_) | Change::Restore(_) | Change::Undo),
+                );
                 return Ok((has_changed, status));
             }
             sleep(STATUS_INTERVAL).await;

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use qmesh::policy::{Change, PolicyStatus};
+use qmesh::policy::{Change, Policy, PolicyStatus};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, shaded},
@@ -61,9 +61,9 @@ fn check_author(
     before: &PolicyStatus,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let Some(theirs) = before.applied.as_ref().filter(|it| it.by != editor.key.signer().name()) else {
-        return Ok(());
-    };
+    let is_foreign =
+        |by: &str| by != editor.key.signer().name() || removes_unseen_denial(editor, change, before);
+    let Some(theirs) = before.applied.as_ref().filter(|it| is_foreign(&it.by)) else { return Ok(()) };
     let mut facts = json!({"number": theirs.number, "by": theirs.by});
     if let Change::Apply(policy) = change {
         let diff = diff(before, policy.source(), "yours");
@@ -79,6 +79,13 @@ fn check_author(
     let hint =
         format!("once you have seen that file (`qmesh policy status`), add --replaces {}", theirs.number);
     Err(Problem::new(Exit::Failed, what).hint(hint).facts(facts).into())
+}
+
+/// The users of one key have one name. Another of them has applied the file if this directory knows a different one.
+fn removes_unseen_denial(editor: &Editor, change: &Change, before: &PolicyStatus) -> bool {
+    let Change::Apply(policy) = change else { return false };
+    Policy::parse(&before.source).is_ok_and(|in_force| !policy.keeps_denials_of(&in_force))
+        && editor.dir.knows_other_file(before)
 }
 
 /// A unified diff from the file in force to `source`. Empty if they are equal.

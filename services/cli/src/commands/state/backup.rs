@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::Context as _;
-use qmesh::{Failure, Outcome, Reason, Receiver, Sender, StreamAnswer, StreamTimes, stream};
+use qmesh::{Failure, Outcome, Reason, Sender, StreamAnswer, StreamTimes, stream};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -12,19 +12,18 @@ use qmesh_terminal::{
 use serde_json::{Value, json};
 use tokio::{
     fs::File,
-    io::{
-        AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
-        BufWriter,
-    },
+    io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, BufReader},
 };
 
 use super::{
-    connection::{Connection, problem},
+    connection::{Connection, Service, problem},
+    instances::Instances,
     print::report,
+    snapshots::{DEFAULT_HOLD_MAX, export_at_one_instant, start_export, write_lines},
 };
 use crate::{
     output_file::{commit, create_temporary},
-    stock_calls::{describe, open_stream},
+    stock_calls::describe,
 };
 
 /// Maximum length of a line. An export writes none that is half as long.
@@ -34,6 +33,7 @@ const IMPORT_TIMEOUT: Duration = Duration::from_hours(24);
 
 pub(super) async fn export(
     node: &mut Connection,
+    Service { name, target, .. }: &Service,
     file: &Path,
     force: bool,
     output: OutputFormat,
@@ -43,16 +43,28 @@ pub(super) async fn export(
         Some(temporary) => Box::new(File::from_std(temporary.as_file().try_clone()?)),
         None => Box::new(tokio::io::stdout()) as Box<dyn AsyncWrite + Unpin>,
     };
-    let last = write_lines(start_export(node).await?, writer, ()).await?;
-    let entities = &last["end"]["entities"];
+    let trailer = if node.client.about().await?.has_shards(name) {
+        // Each shard has a snapshot of its own.
+        let mut instances = Instances::connect(target, Some(std::slice::from_ref(name))).await?;
+        let remedy = |node: &str| format!("use `qmesh backup DIRECTORY {name} --without {node}`");
+        instances.require_all_nodes_but(&[], |service| service == node.admin, remedy).await?;
+        let outputs = vec![(name.clone(), writer)];
+        let exported =
+            export_at_one_instant(&mut instances, outputs, DEFAULT_HOLD_MAX, async { Ok(()) }).await;
+        instances.close().await;
+        exported?.trailers.remove(name).unwrap_or_default()
+    } else {
+        write_lines(start_export(node).await?, writer, ()).await?["end"].take()
+    };
+    let entities = &trailer["entities"];
     let summary = format!("exported entities: {entities}");
     let Some(temporary) = temporary else {
         output::notice(&summary, output);
-        return check_for_damage(&last["end"]);
+        return check_for_damage(&trailer);
     };
     commit(temporary, force).with_context(|| format!("{} cannot be written", text::path(file)))?;
     report(&json!({ "entities": entities }), &summary, output)?;
-    check_for_damage(&last["end"])
+    check_for_damage(&trailer)
 }
 
 /// Fails if the trailer of an export counts damaged rows.
@@ -61,29 +73,6 @@ pub(crate) fn check_for_damage(trailer: &Value) -> anyhow::Result<()> {
     let problem =
         Problem::new(Exit::Failed, format!("the backup is written, but has damaged rows: {damaged}"));
     Err(problem.hint("keep your older backups; `qmesh doctor` names the entities").into())
-}
-
-pub(crate) async fn start_export(node: &mut Connection) -> anyhow::Result<Receiver<Value>> {
-    Ok(open_stream(&mut node.client, &node.admin, "export", &json!({})).await?.map_err(problem)?)
-}
-
-/// Writes an export, and returns its last line. `until_fixed` is dropped at the first line after the header, which
-/// shows that the snapshot is fixed.
-pub(crate) async fn write_lines(
-    mut lines: Receiver<Value>,
-    writer: impl AsyncWrite + Unpin,
-    until_fixed: impl Sized,
-) -> anyhow::Result<Value> {
-    let (mut writer, mut last, mut until_fixed) = (BufWriter::new(writer), Value::Null, Some(until_fixed));
-    while let Some(line) =
-        lines.recv().await.map_err(|it| Problem::from(it).hint("the backup is incomplete"))?
-    {
-        until_fixed.take_if(|_| !last.is_null());
-        writer.write_all(format!("{line}\n").as_bytes()).await.context("the backup cannot be written")?;
-        last = line;
-    }
-    writer.flush().await.context("the backup cannot be written")?;
-    Ok(last)
 }
 
 pub(super) async fn import(

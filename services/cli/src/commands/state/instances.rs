@@ -24,9 +24,9 @@ use crate::{
 /// The flags of a command that needs every instance.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MeshTarget {
-    /// Continue without this node, which has stopped responding. Make sure that it no longer runs.
+    /// Continue without this node, which has stopped. Make sure that it no longer runs.
     #[arg(long, value_name = "NODE")]
-    without: Vec<String>,
+    pub(crate) without: Vec<String>,
     #[command(flatten)]
     pub(crate) target: Target,
 }
@@ -108,13 +108,22 @@ impl Instances {
         mesh: &MeshTarget,
         is_covered: impl Fn(&str) -> bool,
     ) -> anyhow::Result<()> {
+        self.require_all_nodes_but(&mesh.without, is_covered, |node| format!("add `--without {node}`")).await
+    }
+
+    /// `remedy` says how to go on without a node.
+    pub(super) async fn require_all_nodes_but(
+        &mut self,
+        without: &[String],
+        is_covered: impl Fn(&str) -> bool,
+        remedy: impl Fn(&str) -> String,
+    ) -> anyhow::Result<()> {
         for node in self.entry.about().await?.gone {
             if let Some(service) = node.services.iter().find(|service| is_covered(service))
-                && !mesh.without.contains(&node.name)
+                && !without.contains(&node.name)
             {
                 let (name, service) = (&node.name, service.trim_start_matches(ADMIN_PREFIX));
-                let hint =
-                    format!("start it, or make sure that it no longer runs and add `--without {name}`");
+                let hint = format!("start it, or make sure that it no longer runs and {}", remedy(name));
                 let what = format!("{name} served {service}, and has stopped responding");
                 return Err(Problem::new(Exit::NotSent, what).hint(hint).into());
             }

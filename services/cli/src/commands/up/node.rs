@@ -101,10 +101,11 @@ impl UpNode {
         services.no_replicas |= stores_lock.is_none();
         services.no_mailboxes |= stores_lock.is_none();
         services.check()?;
-        let mut console = args.console.checked()?;
+        let console_args = args.console.clone().for_development();
+        let mut console = console_args.checked()?;
         let has_default_console = is_only_host && !services.no_console && console.is_none();
         if has_default_console {
-            console = args.console.clone().by_default().checked()?;
+            console = console_args.by_default().checked()?;
         }
         let has_default_gateway =
             is_only_host && !services.no_gateway && services.gateway.addresses().is_empty();

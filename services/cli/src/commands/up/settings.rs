@@ -14,7 +14,7 @@ use super::registry;
 use crate::{keeper::Variables, process_group::SYSTEMD_VARIABLES};
 
 /// The settings that apply only to this command's node.
-const OF_ONE_NODE: [&str; 10] = [
+const OF_ONE_NODE: [&str; 11] = [
     "name",
     "cert",
     "key",
@@ -25,6 +25,7 @@ const OF_ONE_NODE: [&str; 10] = [
     "metrics",
     "console",
     "console_token_file",
+    "console_deletes",
 ];
 /// The settings that select the mesh, so that this command's node needs them too.
 const OF_THE_MESH: [&str; 5] = ["data_dir", "gossip", "seed", "dns", "mdns"];

@@ -150,7 +150,7 @@ async fn try_send_reaches_a_testers_version_that_has_no_share() {
 }
 
 #[tokio::test]
-async fn a_fault_does_not_make_a_single_version_refuse_the_header() {
+async fn a_fault_does_not_make_a_service_refuse_the_version_header() {
     let scene = start("Typed").await;
     scene.apply("[[fault]]\ncalls = \"t.*/*\"\npercent = 100\nfor = \"1h\"\ndelay = \"1ms\"").await;
     scene.caller().client_named::<TargetClient>(DURABLE).run().metadata(VERSION_KEY, "2").await.unwrap();

@@ -243,11 +243,9 @@ async fn once(scene: &Scene) -> Found {
 async fn version(scene: &Scene) -> Found {
     let choose = |version: &str| Setting::Version(version.into());
     let probe = async {
-        for policy in [String::new(), format!("service.\"{SERVICE}\".testers = \"client/qa\"")] {
-            scene.apply(&policy).await;
-            if !fails(scene, scene.call(choose("2")).await, "testers")? {
-                return Ok(Cell::No);
-            }
+        scene.set("testers = \"client/qa\"").await;
+        if !fails(scene, scene.call(choose("2")).await, "testers")? {
+            return Ok(Cell::No);
         }
         scene.set(&format!("testers = \"{}\"", callers(scene))).await;
         Ok(cell(

@@ -17,6 +17,7 @@ use super::update::{Block, Content, Id, Parent, Update, merged};
 use crate::{
     error::Error,
     lib0::{malformed, put_number},
+    limits::within_memory,
 };
 
 /// Maximum nesting of shared types in a document.
@@ -28,7 +29,7 @@ const CLIENTS_MAX: usize = 50_000;
 const MERGE_BYTES_MAX: u64 = 256 << 20;
 /// The same for the splits that earlier updates have made in the same runs. A client that appends without ever
 /// receiving accumulates them.
-const EARLIER_MERGE_BYTES_MAX: u64 = 4 << 30;
+pub(super) const EARLIER_MERGE_BYTES_MAX: u64 = 4 << 30;
 
 #[derive(Default)]
 pub(super) struct Structure {
@@ -257,7 +258,7 @@ impl Structure {
         let runs = HashSet::<_>::from_iter(new.iter().map(|id| self.run_before(**id)));
         let earlier = runs.into_iter().flat_map(|run| self.referenced.range(run));
         let earlier = earlier.filter(|id| !splits.all.contains(id));
-        if earlier.filter_map(copied).sum::<u64>() > EARLIER_MERGE_BYTES_MAX {
+        if earlier.filter_map(copied).sum::<u64>() > within_memory(EARLIER_MERGE_BYTES_MAX) {
             return Err(Error::Limit(
                 "too many concurrent edits split one insertion; open the document anew, and repeat the edit there".to_owned()));
         }

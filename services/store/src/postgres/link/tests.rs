@@ -89,7 +89,7 @@ async fn the_server_probes_idle_connections_unless_it_has_its_own_setting() {
     server.sql("ALTER ROLE ada SET tcp_keepalives_interval = 7");
     let store = Postgres::at(&format!("postgres://ada@127.0.0.1:{}/postgres", server.port())).unwrap();
     let show = "SELECT current_setting('tcp_keepalives_idle'), current_setting('tcp_keepalives_interval')";
-    let rows = store.link.query(Options::READ, show, &[]).await.unwrap();
+    let rows = store.databases[0].link.query(Options::READ, show, &[]).await.unwrap();
     assert_eq!([0, 1].map(|column| rows[0].get::<_, &str>(column)), ["5", "7"]);
 }
 

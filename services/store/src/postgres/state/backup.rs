@@ -52,23 +52,31 @@ struct Batch([String; 3]);
 
 pub(super) async fn export(link: Link, store: i64, to: &Sender<Row>) -> Result<(), Failure> {
     let has_begun = &AtomicBool::new(false);
-    stream(link, EXPORTING, has_begun, |connection| async move {
-        let mut rows = pin!(step(connection.client.query_typed_raw(EXPORT, [(store, Type::INT8)])).await?);
-        while let Some(row) = step(rows.try_next()).await? {
-            let (key, time, content) =
-                (text(&row, 0)?, number(&row, 2)?, bytes(&row, 3)?.unwrap_or_default());
-            let row = match (bytes(&row, 1)?, time) {
-                (None, _) => Row::Entity(key, content, time),
-                (Some(_), Some(expires)) => {
-                    Row::Reply(key, StoredReply { id: text(&row, 1)?, expires, bytes: content })
-                }
-                (Some(_), None) => Row::OfEntity(key, text(&row, 1)?, content),
-            };
-            has_begun.store(true, Relaxed);
-            to.send(row).await.map_err(|why| stopped(&why))?;
-        }
-        Ok(())
-    })
+    // Commits wait while the exports of shards start.
+    let outage_max = if link.settings.shard.is_some() { Duration::ZERO } else { Options::WRITE.outage_max };
+    stream(
+        link,
+        Options { settings: EXPORTING, outage_max, ..Options::WRITE },
+        has_begun,
+        |connection| async move {
+            let mut rows =
+                pin!(step(connection.client.query_typed_raw(EXPORT, [(store, Type::INT8)])).await?);
+            while let Some(row) = step(rows.try_next()).await? {
+                let (key, time, content) =
+                    (text(&row, 0)?, number(&row, 2)?, bytes(&row, 3)?.unwrap_or_default());
+                let row = match (bytes(&row, 1)?, time) {
+                    (None, _) => Row::Entity(key, content, time),
+                    (Some(_), Some(expires)) => {
+                        Row::Reply(key, StoredReply { id: text(&row, 1)?, expires, bytes: content })
+                    }
+                    (Some(_), None) => Row::OfEntity(key, text(&row, 1)?, content),
+                };
+                has_begun.store(true, Relaxed);
+                to.send(row).await.map_err(|why| stopped(&why))?;
+            }
+            Ok(())
+        },
+    )
     .await
 }
 
@@ -76,7 +84,7 @@ pub(super) async fn import(link: Link, store: i64, from: Receiver<Row>) -> Resul
     let (has_begun, from) = (&AtomicBool::new(false), &Mutex::new(from));
     let deletions = TABLES.map(|table| format!("DELETE FROM {table} WHERE store = {store};")).concat();
     let clear = &format!("SELECT pg_advisory_xact_lock({store}); {deletions} SET LOCAL lock_timeout = 0");
-    stream(link, IMPORTING, has_begun, |connection| async move {
+    stream(link, Options { settings: IMPORTING, ..Options::WRITE }, has_begun, |connection| async move {
         step(connection.client.batch_execute(clear)).await?;
         has_begun.store(true, Relaxed);
         let (mut from, mut is_complete) = (from.lock().await, false);
@@ -94,12 +102,12 @@ pub(super) async fn import(link: Link, store: i64, from: Receiver<Row>) -> Resul
 /// Runs a transaction that can be retried only until its stream `has_begun`.
 async fn stream<F: Future<Output = Result<(), Failure>>>(
     link: Link,
-    settings: &'static str,
+    options: Options,
     has_begun: &AtomicBool,
     work: impl Fn(Arc<Connection>) -> F,
 ) -> Result<(), Failure> {
     let work = &work;
-    link.run(Options { is_timed: false, settings, ..Options::WRITE }, |connection| async move {
+    link.run(Options { is_timed: false, ..options }, |connection| async move {
         let committed = async {
             work(Arc::clone(&connection)).await?;
             step(connection.commit()).await

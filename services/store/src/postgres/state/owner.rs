@@ -6,7 +6,7 @@ use tokio_postgres::{Row, types::Type};
 
 use super::{PostgresTable, SCAN};
 use crate::postgres::{
-    link::Options,
+    link::{HAS_ASYNCHRONOUS_STANDBYS, Options},
     tables::{check_id, owner_in},
 };
 
@@ -37,9 +37,11 @@ impl PostgresTable {
 
     /// Fails if the database has lost the service or a table. Returns a row for [`owner_in`].
     pub(super) async fn check_identity(&self) -> Result<Row, StoreError> {
+        let query = format!("{OWNER}, {HAS_ASYNCHRONOUS_STANDBYS}");
         let (id, row) =
-            self.query(SCAN, OWNER, &[], |row| Ok((row.try_get(2)?, row.clone()))).await?.remove(0);
+            self.query(SCAN, &query, &[], |row| Ok((row.try_get(2)?, row.clone()))).await?.remove(0);
         check_id(id, Some(self.store.cast_unsigned()))?;
+        self.link.note_standbys(&row)?;
         Ok(row)
     }
 }

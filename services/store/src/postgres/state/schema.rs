@@ -4,7 +4,11 @@ use tokio_postgres::{Client, types::Type};
 
 use crate::{
     format::new_state_id,
-    postgres::{failure::Failure, tables::missing},
+    postgres::{
+        failure::Failure,
+        shards::{self, SHARD_FORMAT},
+        tables::missing,
+    },
 };
 
 /// The format version that this build writes. Later versions of qmesh must still be able to read it.
@@ -35,7 +39,10 @@ const REGISTER: &str = "
     ON CONFLICT (service) DO UPDATE SET id = known.id RETURNING id, format";
 
 /// Creates the tables in an empty database, and returns the id of the service's rows.
-pub(super) async fn open(client: &Client, service: &str) -> Result<i64, Failure> {
+pub(super) async fn open(client: &Client, service: &str, is_shard: bool) -> Result<i64, Failure> {
+    if !is_shard {
+        shards::check_is_none(client).await?;
+    }
     let missing = missing(client, &TABLES).await?;
     // The first tables of this format had no rows of entities.
     if missing == TABLES
@@ -49,11 +56,15 @@ pub(super) async fn open(client: &Client, service: &str) -> Result<i64, Failure>
         )));
     }
     let new = new_state_id().cast_signed();
+    let latest = if is_shard { SHARD_FORMAT.cast_signed() } else { FORMAT };
     let row = client
-        .query_typed_one(REGISTER, &[(&service, Type::TEXT), (&new, Type::INT8), (&FORMAT, Type::INT4)])
+        .query_typed_one(REGISTER, &[(&service, Type::TEXT), (&new, Type::INT8), (&latest, Type::INT4)])
         .await?;
-    match row.try_get(1)? {
-        FORMAT => Ok(row.try_get(0)?),
+    match row.try_get::<_, i32>(1)? {
+        format if format == latest => Ok(row.try_get(0)?),
+        FORMAT => Err(Failure::Permanent(format!(
+            "an earlier version of qmesh has stored {service} in this shard alone; move it by export and import"
+        ))),
         format => Err(Failure::Permanent(format!(
             "{service} has format {format}, which needs a later version of qmesh"
         ))),

@@ -13,7 +13,7 @@ use crate::postgres::dialer;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(in crate::postgres) async fn open(url: &str) -> PostgresTable {
-    PostgresTable::open(Arc::clone(&Postgres::at(url).unwrap().link.settings), "test.Table").await.unwrap()
+    PostgresTable::open(Postgres::at(url).unwrap().new_links().remove(0), "test.Table").await.unwrap()
 }
 
 fn on(key: &str, action: Action) -> Operation {

@@ -7,6 +7,7 @@ use yrs::{
 };
 
 use super::*;
+use crate::{limits::within_memory, owner::document::structure::EARLIER_MERGE_BYTES_MAX};
 
 const REBUILD: IfSlow = IfSlow::Rebuild { limit: CONFLICT_TIME_MAX };
 
@@ -138,7 +139,10 @@ fn splits_that_yrs_would_undo_add_up_over_updates() {
         updates.take_while(|update| send(doc, update).is_ok()).count()
     };
     let [mut long, mut short] = [4 << 20, 401].map(|it| CheckedDoc::load([&paste(it, 0)[..]]).unwrap());
-    assert_eq!([split(&mut long), split(&mut short)], [342, 400]);
+    // Each split of the long run costs 12 MiB.
+    let fitting = within_memory(EARLIER_MERGE_BYTES_MAX) / (12 << 20);
+    assert!((1..=2).contains(&(split(&mut long) as u64 - fitting)));
+    assert_eq!(split(&mut short), 400);
     let (_, mut short) = short.compacted().unwrap();
     assert!(matches!(send(&mut short, &paste(4 << 20, 0)), Err(Error::Limit(_))));
 }

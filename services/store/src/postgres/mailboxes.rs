@@ -1,0 +1,100 @@
+//! The mailboxes in one database, which may be a shard.
+
+use std::sync::Arc;
+
+use super::{link::Link, rows, session::Session, shards::Heartbeat, tables};
+use crate::mailbox::{Applied, Batch, Row, Seq, StoreError};
+
+pub(super) struct Database {
+    pub(super) link: Arc<Link>,
+    /// The identity found on the first open. Later opens must find the same identity.
+    pub(super) id: Option<u64>,
+    session: Option<Session>,
+    heartbeat: Option<Heartbeat>,
+}
+
+impl Database {
+    pub(super) fn new(link: Link) -> Self {
+        Self { link: Arc::new(link), id: None, session: None, heartbeat: None }
+    }
+
+    fn session(&mut self) -> Result<&mut Session, StoreError> {
+        self.session.as_mut().ok_or_else(|| StoreError::new("the store is closed"))
+    }
+
+    pub(super) async fn open(&mut self) -> Result<(), StoreError> {
+        let session = Box::pin(Session::open(Arc::clone(&self.link), self.id)).await?;
+        if self.id.is_none() {
+            self.link.warn_if_unsafe();
+        }
+        self.id = Some(session.id);
+        self.heartbeat = Heartbeat::start(&self.link);
+        // Check that the previous session's commits survived. The instance reloads its mailboxes anyway, so
+        // this log line is the only sign of commits lost in an outage.
+        if let Some(mut earlier) = self.session.replace(session)
+            && let Err(why) = Box::pin(earlier.check_commits()).await
+        {
+            tracing::error!(%why, "the database differs from what this node last wrote");
+        }
+        Ok(())
+    }
+
+    pub(super) async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<String, StoreError> {
+        let session = self.session()?;
+        if new != expected {
+            session
+                .commit(
+                    true,
+                    |_| async { Ok(()) },
+                    |connection, ()| tables::swap_owner(connection, expected, new),
+                )
+                .await?;
+        }
+        let row = session.commit(true, tables::owner, |_, _| async { Ok(()) }).await?;
+        self.link.note_standbys(&row)?;
+        Ok(tables::owner_in(&row)?)
+    }
+
+    pub(super) async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError> {
+        self.session()?.commit(true, rows::names, |connection, _| rows::forget_empty(connection)).await
+    }
+
+    pub(super) async fn load_page(
+        &mut self,
+        mailbox: &str,
+        after: Option<Seq>,
+    ) -> Result<Vec<Row>, StoreError> {
+        let session = self.session()?;
+        let holder = session.holder;
+        if after.is_none() {
+            session
+                .commit(true, |_| async { Ok(()) }, |connection, ()| rows::take(connection, holder, mailbox))
+                .await?;
+        }
+        Ok(rows::page(session, mailbox, after).await?)
+    }
+
+    pub(super) async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
+        let session = self.session()?;
+        if batch.changes.is_empty() && batch.reads.is_empty() {
+            return Ok(Applied::default());
+        }
+        // Sync read-only batches too: losing a commit in a crash restarts the service, which is too costly
+        // for a read.
+        let is_synced = batch.is_synced || batch.changes.is_empty();
+        let batch = &rows::Merged::new(&batch, session.holder);
+        session
+            .commit(
+                is_synced,
+                |connection| batch.read(connection),
+                |connection, applied| batch.write(connection, applied.lost.clone()),
+            )
+            .await
+    }
+
+    pub(super) async fn close(&mut self) {
+        self.session = None;
+        self.heartbeat = None;
+        self.link.close().await;
+    }
+}
