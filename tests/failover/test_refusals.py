@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import pytest
 from application import Application
 from commands import ROOT
 from namespaces import run, wait
@@ -95,6 +96,7 @@ def test_a_fork_and_an_older_copy_are_refused() -> None:
     use(application, shards, bookings=2)
 
 
+@pytest.mark.long
 def test_a_role_without_create_can_use_the_documented_tables() -> None:
     server = Server(1).create()
     tables = block("postgres.md", "-- Mailboxes") + (ROOT / "services/store/src/postgres/state/terms.sql").read_text()

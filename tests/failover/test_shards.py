@@ -77,6 +77,7 @@ def test_lists_indexes_exports_and_backups_cover_all_shards() -> None:
     check_contents(application)
 
 
+@pytest.mark.long
 def test_an_unsharded_store_stays_as_it_is_and_can_be_restored_into_shards() -> None:
     server = Server(1).create("plain", "shop_0", "shop_1")
     application = Application()
