@@ -378,7 +378,7 @@ def main() -> None:
         mesh = Mesh(os.path.abspath(sys.argv[1]), data)
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER)
         try:
-            url = mesh.serve("clock.Clock", "asked", "--console", str(free_port())) or ""
+            url = mesh.serve("clock.Clock", "asked", "--console", str(free_port()), "--console-deletes") or ""
             for shows in (a_users_service_has_its_page, says_why_a_page_is_empty, mailboxes_open, topics_reach_the_terminal_and_back,
                           entities_open, a_run_has_a_timeline, maps_and_rooms_open, internal_services_are_folded, a_canary_is_charted):
                 began = time.monotonic()

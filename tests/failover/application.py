@@ -76,7 +76,6 @@ class Application:
         self.host.run("qmesh backup move")
         self.stop()
         self.start(url, "--await-restore")
-        self.host.run("qmesh mailbox forget post")
         self.host.run("qmesh restore move --replace")
 
     def forget_stores(self) -> None:

@@ -38,3 +38,18 @@ impl SharedKeys {
         recent.push_back((call, owner));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_call_by_another_owner_warns() {
+        let keys = SharedKeys::default();
+        let warnings = [(1, 1), (1, 1), (2, 2), (1, 2)].map(|(call, owner)| {
+            keys.add("shop.Stock", "pear", call, owner);
+            keys.has_warned.load(Relaxed)
+        });
+        assert_eq!(warnings, [false, false, false, true]);
+    }
+}

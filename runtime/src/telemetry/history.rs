@@ -145,9 +145,10 @@ impl History {
 
     /// The time until the next [`update`](Self::update) is due.
     pub(crate) fn next_update(&self) -> Duration {
-        let has_sources = !self.sources.lock().is_empty();
+        // Services add their sources while they start.
+        let may_have_sources = millis(self.epoch.elapsed()) < SLOT_MS || !self.sources.lock().is_empty();
         let interval =
-            if has_sources || self.state.lock().series.is_active() { READ_EVERY_MS } else { SLOT_MS };
+            if may_have_sources || self.state.lock().series.is_active() { READ_EVERY_MS } else { SLOT_MS };
         Duration::from_millis(interval - self.now_ms() % interval)
     }
 

@@ -232,6 +232,10 @@ impl Owned for Instance {
 
 /// Returns the record of an open store, or `None` if the store has no identity.
 fn record_of(store: &dyn Store) -> Option<StoreRecord> {
-    let location = if store.is_shared() { StoreRecord::DATABASE.to_owned() } else { store.location() };
-    Some(StoreRecord::new(StoreId(store.id()?), location))
+    let (id, location) = (StoreId(store.id()?), store.location());
+    Some(if store.is_shared() {
+        StoreRecord::in_database(id, &location)
+    } else {
+        StoreRecord::new(id, location)
+    })
 }

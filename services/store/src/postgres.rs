@@ -119,6 +119,10 @@ impl Store for Postgres {
         true
     }
 
+    fn location(&self) -> String {
+        self.databases[0].link.settings.location()
+    }
+
     fn task_group(&self) -> Option<TaskGroup> {
         Some(self.databases[0].link.tasks.clone())
     }

@@ -46,6 +46,15 @@ impl StoreRecord {
         Self { format: FORMAT, id, location, address: None, generation: None, is_empty: false }
     }
 
+    /// Creates the record of a database. `address` may be empty if it is unknown.
+    #[must_use]
+    pub fn in_database(id: StoreId, address: &str) -> Self {
+        Self {
+            address: (!address.is_empty()).then(|| address.to_owned()),
+            ..Self::new(id, Self::DATABASE.to_owned())
+        }
+    }
+
     /// Whether other nodes may share the store.
     #[must_use]
     pub fn is_database(&self) -> bool {
@@ -67,7 +76,7 @@ impl StoreRecord {
     /// and all URLs are one location.
     pub(super) fn in_folder(id: StoreId, location: &str, folder: Option<&Path>) -> Self {
         if location.contains("://") {
-            return Self { address: Some(location.to_owned()), ..Self::new(id, Self::DATABASE.to_owned()) };
+            return Self::in_database(id, location);
         }
         let inside = folder.and_then(|folder| Path::new(location).strip_prefix(folder).ok()?.to_str());
         Self::new(id, inside.unwrap_or(location).to_owned())

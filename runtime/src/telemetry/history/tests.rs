@@ -60,6 +60,9 @@ async fn a_busy_key_is_found_among_a_million_others() {
 #[tokio::test(start_paused = true)]
 async fn points_expire_after_an_hour_and_an_idle_node_wakes_once_per_slot() {
     let history = History::new(0);
+    assert!(history.next_update() < SLOT, "a source may be added during the start");
+    advance(SLOT).await;
+    history.update(Vec::new(), &EventLog::default(), 0);
     history.series(Side::Served, MethodName { service: "s", method: "m" }).add_calls(1);
     assert!(history.next_update() < SLOT);
     for _ in 1..SLOTS {

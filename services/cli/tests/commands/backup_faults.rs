@@ -7,11 +7,11 @@ use serde_json::{Value, json};
 
 use crate::{
     host::{Host, NodeProcess, ProcessOutput},
-    policy::{SAY, two_versions},
+    policy::two_versions,
 };
 
 const EXPIRED_FAULT: &str =
-    "[[fault]]\ncalls = \"echo.Echo/say\"\npercent = 100\noutcome = \"not_executed\"\nfor = \"3s\"";
+    "[[fault]]\ncalls = \"echo.Echo/say\"\npercent = 100\noutcome = \"not_executed\"\nfor = \"3s\"\n";
 
 async fn stop(node: NodeProcess) {
     node.signal("TERM");
@@ -96,7 +96,7 @@ async fn slow_a_restore_revives_neither_an_aborted_version_nor_an_expired_fault(
     old.json(&["policy", "apply", "policy.toml"]).await;
     old.json(&["canary", "start", "echo.Echo", "2"]).await;
     old.json(&["canary", "abort", "echo.Echo", "2"]).await;
-    old.eventually(&SAY, |_| true).await;
+    old.eventually(&["policy", "status"], |status| status["faults"] == json!({})).await;
     old.json(&["backup", "monday"]).await;
     drop(nodes);
 
@@ -124,9 +124,6 @@ async fn a_restore_keeps_the_order_of_rollouts_and_their_readmissions() {
         host.eventually(&["policy", "status", "--node", "old"], has_all).await;
         nodes
     };
-    let in_use = async |host: &Host| {
-        host.json(&["policy", "status", "--node", "old"]).await["in_use"]["echo.Echo"].clone()
-    };
     let old = Host::new();
     let nodes = start(&old).await;
     fs::write(old.path().join("policy.toml"), "service.\"echo.Echo\".canary = { version = \"2\" }").unwrap();
@@ -134,7 +131,6 @@ async fn a_restore_keeps_the_order_of_rollouts_and_their_readmissions() {
     for (action, version) in [("promote", "2"), ("start", "3"), ("promote", "3"), ("readmit", "1")] {
         old.json(&["canary", action, "echo.Echo", version]).await;
     }
-    assert_eq!(in_use(&old).await, json!(["newest", "old"]));
     old.json(&["backup", "monday"]).await;
     drop(nodes);
 
@@ -142,7 +138,11 @@ async fn a_restore_keeps_the_order_of_rollouts_and_their_readmissions() {
     let _nodes = start(&host).await;
     host.json(&["policy", "apply", backup.join("policy.toml").to_str().unwrap()]).await;
     host.json(&["restore", backup.to_str().unwrap(), "--replace"]).await;
-    assert_eq!(in_use(&host).await, json!(["newest", "old"]));
+    // Only version 2 is on standby.
+    for version in ["1", "3"] {
+        assert_names(&host.run(&["canary", "readmit", "echo.Echo", version]).await, "is not excluded");
+    }
+    host.json(&["canary", "readmit", "echo.Echo", "2"]).await;
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@ use crate::{
     traces::trace_id,
 };
 
-pub(crate) const SAY: [&str; 3] = ["call", "echo.Echo/say", r#"{"text":"hi"}"#];
+const SAY: [&str; 3] = ["call", "echo.Echo/say", r#"{"text":"hi"}"#];
 
 /// Runs `qmesh policy ACTION` on a file with this content.
 async fn with_file(host: &Host, action: &str, file: impl AsRef<[u8]>) -> ProcessOutput {

@@ -163,6 +163,12 @@ fn configure_keepalive(config: &mut Config, parameters: &Parameters) -> Result<(
 // === impl Settings ===
 
 impl Settings {
+    /// The hosts and the name of the database, without credentials.
+    pub(super) fn location(&self) -> String {
+        let hosts = Vec::from_iter(self.hosts.iter().map(|host| format!("{}:{}", host.name, host.port)));
+        format!("postgres://{}/{}", hosts.join(","), self.config.get_dbname().unwrap_or_default())
+    }
+
     /// The settings of each shard, or of the only database.
     pub(super) fn of_all(parameters: &Parameters) -> Result<Vec<Self>, String> {
         let Some(count) = parameters.number("shards")? else {

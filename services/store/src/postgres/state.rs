@@ -156,13 +156,7 @@ impl Table for PostgresTable {
     }
 
     fn location(&self) -> String {
-        let hosts: Vec<_> =
-            self.link.settings.hosts.iter().map(|host| format!("{}:{}", host.name, host.port)).collect();
-        format!(
-            "postgres://{}/{}",
-            hosts.join(","),
-            self.link.settings.config.get_dbname().unwrap_or_default()
-        )
+        self.link.settings.location()
     }
 
     async fn commit(&self, operations: Vec<Operation>) -> Result<Vec<Applied>, StoreError> {
