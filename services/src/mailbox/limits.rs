@@ -10,7 +10,7 @@ pub(super) const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
 
 /// The default of [`Limits::rows`] with enough memory.
 const DEFAULT_ROWS_MAX: usize = 10_000_000;
-/// The most memory that one counted message takes, which is that of twenty ids.
+/// The memory of twenty deduplication ids, which count as one message. A message itself takes less.
 const ROW_MEMORY_BYTES: u64 = 920;
 
 /// The limits for all mailboxes of one instance. Start from the default and change fields.

@@ -1,4 +1,4 @@
-//! Replaces the store's entities with those of a backup. With several shards, a pause makes that atomic.
+//! Imports a backup into the store. Shards commit separately, so a sharded service is paused meanwhile.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},

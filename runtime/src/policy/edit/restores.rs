@@ -13,7 +13,7 @@ use crate::policy::{
 impl Edit<'_> {
     pub(super) fn restore(&mut self, saved: &SavedPolicy) -> Result<(), ChangeError> {
         let versions = self.renumbered(saved);
-        // No entry may refer to a later one, even if the clock is behind that of the saved mesh.
+        // This change's number must not be below any saved rollout's, even if the saved mesh had a later clock.
         let rollouts = versions.iter().filter_map(|it| Some(it.plan.as_ref()?.canary.rollout));
         self.number = rollouts.fold(self.number, u64::max);
         if let Some(file) = &saved.file {

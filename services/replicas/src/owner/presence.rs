@@ -122,7 +122,7 @@ impl PresenceOwner for PresenceState {
     }
 }
 
-/// Whether an encoded member is the caller's own. A node also holds those of its clients.
+/// Whether an encoded member is the caller's own. A node may also announce its clients' members.
 fn is_own(caller: &Caller, member: &str) -> bool {
     #[derive(Deserialize)]
     struct Announced {

@@ -25,7 +25,7 @@ use crate::{
 pub(super) struct Inventory {
     /// One node for each service.
     servers: BTreeMap<String, String>,
-    /// Has those of the last backup.
+    /// Lists the services of the last backup.
     file: PathBuf,
 }
 
