@@ -15,7 +15,7 @@ use std::{
     future::pending,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -58,6 +58,8 @@ pub struct StoreGuard {
     recording: tokio::sync::Mutex<()>,
     /// Whether the store has been this mesh's. A running node does not take it back from another mesh.
     was_owned: AtomicBool,
+    /// The count of writes when the generation was last advanced.
+    recorded_writes: AtomicU64,
     /// Whether the registry has yet to learn of an accepted store.
     owes_replacement: AtomicBool,
     refusal: OnceLock<StoreError>,
@@ -97,6 +99,7 @@ impl StoreGuard {
             record: Mutex::default(),
             recording: tokio::sync::Mutex::default(),
             was_owned: AtomicBool::new(false),
+            recorded_writes: AtomicU64::new(0),
             owes_replacement: AtomicBool::new(false),
             refusal: OnceLock::new(),
         }

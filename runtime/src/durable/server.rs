@@ -384,6 +384,7 @@ async fn run(
         never = scrub::run(service, &*table) => match never {},
         never = index::backfill(service, &*table) => match never {},
         never = guard.finish_replacement(id) => match never {},
+        never = guard.finish_at_stop(id, &table) => match never {},
         conflict = conflict => Err(conflict.give_way(service)),
         refusal = refusal => Err(unusable(refusal)),
     }

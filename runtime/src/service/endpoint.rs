@@ -478,8 +478,14 @@ impl Endpoint {
             // made by later calls would never be saved.
             self.close(&format!("{} has stopped", self.core.host.name()));
         }
-        // This future resolves at once if there is no hook to run, because the sender is then dropped.
-        Box::pin(async move { drop(stopped_receiver.await) })
+        let store = self.store.clone();
+        Box::pin(async move {
+            // This resolves at once if there is no hook to run, because the sender is then dropped.
+            drop(stopped_receiver.await);
+            if let Some(store) = store {
+                store.health.stop().await;
+            }
+        })
     }
 
     /// Rejects all queued and future calls. Running handlers continue.

@@ -1,9 +1,9 @@
 //! Whether the store of a service is usable. Otherwise its node is not ready.
 
-use std::{fmt::Display, time::Duration};
+use std::{convert::Infallible, fmt::Display, time::Duration};
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{events, report::UnusableStore};
 
@@ -27,7 +27,9 @@ struct Inner {
     awaits_import: Option<String>,
     /// The id of a store that is an older copy. The node stays ready.
     rolled_back: Option<String>,
-    has_written: bool,
+    writes: u64,
+    /// Reaches the open store when its service has stopped.
+    on_stop: Option<oneshot::Sender<StopWaiter>>,
     has_asynchronous_standbys: bool,
     /// A problem that the service has found itself.
     problem: Option<&'static str>,
@@ -35,6 +37,9 @@ struct Inner {
     failed_check: Option<String>,
     failed_writes: Option<FailedWrites>,
 }
+
+/// The stop of a service waits until this is dropped.
+type StopWaiter = oneshot::Sender<Infallible>;
 
 #[derive(Debug)]
 struct FailedWrites {
@@ -84,9 +89,24 @@ impl StoreHealth {
         self.0.lock().has_asynchronous_standbys = has_any;
     }
 
-    /// Whether a write has succeeded since the last call.
-    pub(crate) fn take_has_written(&self) -> bool {
-        std::mem::take(&mut self.0.lock().has_written)
+    /// The number of writes that have succeeded.
+    pub(crate) fn writes(&self) -> u64 {
+        self.0.lock().writes
+    }
+
+    /// Resolves after the service's last write.
+    pub(crate) fn stop_requested(&self) -> oneshot::Receiver<StopWaiter> {
+        let (on_stop, requested) = oneshot::channel();
+        self.0.lock().on_stop = Some(on_stop);
+        requested
+    }
+
+    /// Lets the store record its last write, if it is open.
+    pub(crate) async fn stop(&self) {
+        let (on_stop, (waiter, finished)) = (self.0.lock().on_stop.take(), oneshot::channel());
+        if on_stop.is_some_and(|on_stop| on_stop.send(waiter).is_ok()) {
+            let Err(_dropped) = finished.await;
+        }
     }
 
     pub(crate) fn set_problem(&self, problem: Option<&'static str>) {
@@ -103,8 +123,8 @@ impl StoreHealth {
     }
 
     pub(crate) fn end_write(&self, error: Option<impl Display>) {
-        let Inner { failed_writes: failed, has_written, .. } = &mut *self.0.lock();
-        *has_written |= error.is_none();
+        let Inner { failed_writes: failed, writes, .. } = &mut *self.0.lock();
+        *writes += u64::from(error.is_none());
         let count = failed.as_ref().map_or(1, |failed| failed.count.saturating_add(1));
         *failed = error.map(|why| FailedWrites { count, last_at: Instant::now(), why: events::why(why) });
     }

@@ -84,6 +84,13 @@ impl Instance {
         StoreError::new(self.guard.watch_owner(&record, self).await)
     }
 
+    /// Records that the store has all writes so far.
+    pub(super) async fn finish_generation(&self) {
+        if let Some(record) = self.with(|state| state.store.clone()) {
+            self.guard.finish(record.id, self).await;
+        }
+    }
+
     /// Whether the node has a file after a database, or its default file after another one.
     fn may_have_lost_setting(&self, current: &StoreRecord) -> bool {
         let earlier = self.guard.left_behind(current).filter(|_| !current.is_database());

@@ -303,6 +303,7 @@ impl Handler {
         let Some(Running { instance, left_receiver, .. }) = &mut self.running else { return Ok(()) };
         // An error means that the cluster task has failed, so there is nothing to wait for.
         let _result = left_receiver.await;
+        instance.finish_generation().await;
         instance.close().await
     }
 

@@ -1,14 +1,15 @@
 //! Keeps the owner in a store up to date: the mesh that it belongs to, and its generation.
 
-use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{convert::Infallible, future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use qmesh_transport::CLOCK_SKEW;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 
 use super::{Owned, StoreGuard, StoreId, StoreRecord, owner::Owner};
 use crate::{durable::store::StoreError, time::wall_clock::unix_ms};
 
-/// How often a node checks that an open store still answers, and still belongs to its mesh.
+/// How often a node checks that an open store still answers and belongs to its mesh, and advances its generation after
+/// a write.
 const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum attempts to record a store's owner while other nodes change it.
 const OWNER_SWAPS_MAX: usize = 8;
@@ -16,8 +17,8 @@ const OWNER_SWAPS_MAX: usize = 8;
 const STORE_CLAIM_WAIT: Duration = Duration::from_secs(6);
 /// A development mesh may take over a database until its CA has this age.
 const FRESH_AUTHORITY_AGE: Duration = Duration::from_hours(1);
-/// How often a node advances the generation of a store that it writes to.
-const GENERATION_INTERVAL: Duration = Duration::from_mins(1);
+/// Maximum time that a stopping service waits for its store's last generation.
+const LAST_ADVANCE_MAX: Duration = Duration::from_secs(2);
 
 const FOREIGN_STORE_ADVICE: &str = "give each mesh its own file, database or schema, or take the store over";
 
@@ -34,7 +35,7 @@ impl StoreGuard {
 
     /// Repeats that check, which also follows a replacement of the root CA, and returns the first refusal.
     pub async fn watch_owner(&self, current: &StoreRecord, store: &dyn Owned) -> StoreError {
-        let (mut has_failed, mut advanced_at) = (false, Instant::now());
+        let mut has_failed = false;
         while self.was_owned.load(Relaxed) {
             sleep(OWNER_CHECK_INTERVAL).await;
             let error = self.check_owner(current, store).await.err();
@@ -46,12 +47,38 @@ impl StoreGuard {
                 tracing::warn!(target: "qmesh::store", service, %why, "the node is not ready, as a store fails");
             }
             has_failed = error.is_some();
-            if !has_failed && advanced_at.elapsed() >= GENERATION_INTERVAL && self.health.take_has_written() {
-                self.advance(current.id, store).await;
-                advanced_at = Instant::now();
+            if !has_failed {
+                self.advance_after_writes(current.id, store).await;
             }
         }
         pending().await
+    }
+
+    /// Call it after the service's last write, so that the node can tell the store from every copy that lacks one.
+    pub async fn finish(&self, id: StoreId, store: &dyn Owned) {
+        if timeout(LAST_ADVANCE_MAX, self.advance_after_writes(id, store)).await.is_err() {
+            let service = &*self.service;
+            tracing::warn!(target: "qmesh::store", service, "the last generation of a store is not recorded in time");
+        }
+    }
+
+    /// Calls [`finish`](Self::finish) when the entities have stopped.
+    pub(in crate::durable) async fn finish_at_stop(&self, id: StoreId, store: &dyn Owned) -> Infallible {
+        if let Ok(_stop_waits_for_this) = self.health.stop_requested().await {
+            self.finish(id, store).await;
+        }
+        pending().await
+    }
+
+    /// Cancel safe: the writes count as recorded only afterwards.
+    async fn advance_after_writes(&self, id: StoreId, store: &dyn Owned) {
+        let writes = self.health.writes();
+        // A file without entities is still written to, for example by a backup's pause.
+        let is_empty = self.record.lock().as_ref().is_some_and(|it| it.is_empty);
+        if writes != self.recorded_writes.load(Relaxed) && !is_empty {
+            self.advance(id, store).await;
+            self.recorded_writes.store(writes, Relaxed);
+        }
     }
 
     /// Notes that the store changes, so that the node can tell it from the copies made so far. A failure is only logged,

@@ -38,6 +38,8 @@ faults! {
     losses::a_lost_setting_confirms_nothing_until_it_is_back: postgres;
     losses::exports_and_imports_move_the_data_to_files_without_a_flag: postgres;
     losses::an_older_copy_is_reported_until_it_is_accepted: file, postgres;
+    losses::a_copy_of_a_running_store_is_older_after_a_write_and_a_stop: file;
+    losses::a_copy_of_a_running_store_is_older_after_a_write_and_a_later_crash: file;
     losses::another_mesh_is_refused_until_it_accepts_the_stores: file, postgres;
     losses::a_store_that_is_replaced_under_its_node_confirms_nothing: file, postgres;
     losses::a_damaged_file_confirms_nothing_and_does_not_open_again: file;

@@ -52,7 +52,7 @@ const ADVANCE: &str = "
 const FORMATS: [(&str, &str); 2] = [("qmesh_stores", "format"), ("qmesh_format", "version")];
 
 const EMPTY: &str = "the database is empty, although the other shards are in use; put it back, or correct the URL. If \
-                     it is lost, create all the databases anew, and restore a backup";
+                     it is lost, recreate all the databases, and restore a backup";
 
 /// One database's place among the shards.
 pub(super) struct Shard {

@@ -1,6 +1,6 @@
 //! Stores that are missing, replaced, outdated, damaged, read-only or another mesh's.
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, time::Duration};
 
 use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
 use serde_json::Value;
@@ -103,6 +103,36 @@ pub(super) async fn an_older_copy_is_reported_until_it_is_accepted(mut scene: Sc
         ids_of(&scene, "store_rolled_back", 0).await;
         scene.kill().await;
     }
+}
+
+pub(super) async fn a_copy_of_a_running_store_is_older_after_a_write_and_a_stop(mut scene: Scene) {
+    copy_between_writes(&mut scene).await;
+    scene.stop().await;
+    assert_the_copies_are_older(scene).await;
+}
+
+pub(super) async fn a_copy_of_a_running_store_is_older_after_a_write_and_a_later_crash(mut scene: Scene) {
+    copy_between_writes(&mut scene).await;
+    // Each node checks its stores every 2 s.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    scene.kill().await;
+    assert_the_copies_are_older(scene).await;
+}
+
+async fn copy_between_writes(scene: &mut Scene) {
+    write_each(scene.start().await).await;
+    scene.signal("STOP");
+    for file in files(scene, ".db") {
+        fs::copy(&file, file.with_extension("copy")).unwrap();
+    }
+    scene.signal("CONT");
+    write_each(scene.caller().await).await;
+}
+
+async fn assert_the_copies_are_older(mut scene: Scene) {
+    files(&scene, ".copy").iter().for_each(|copy| fs::rename(copy, copy.with_extension("db")).unwrap());
+    let _caller = scene.start().await;
+    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
 }
 
 pub(super) async fn another_mesh_is_refused_until_it_accepts_the_stores(mut scene: Scene) {

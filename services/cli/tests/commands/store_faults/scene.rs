@@ -112,6 +112,13 @@ impl Scene {
         }
     }
 
+    pub(super) async fn stop(&mut self) {
+        self.signal("TERM");
+        for node in self.nodes.drain(..) {
+            node.wait_for_exit().await;
+        }
+    }
+
     /// Checks that the users still write, that no service has restarted, and that new nodes read every write once.
     pub(super) async fn check_after_kill(&mut self, users: Users) {
         let confirmed = users.stop().await;

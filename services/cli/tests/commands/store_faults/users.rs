@@ -2,7 +2,6 @@
 
 use std::{
     env,
-    future::pending,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
@@ -25,6 +24,7 @@ use qmesh_test_support::{
     wait::{eventually, within},
 };
 use tokio::{
+    signal::unix::{SignalKind, signal},
     task::JoinSet,
     time::{sleep, timeout},
 };
@@ -73,9 +73,11 @@ async fn serve_counters() {
     let accepted = env::var("QMESH_ACCEPT_STORE").unwrap();
     let ids = accepted.split_terminator(',').map(|id| u64::from_str_radix(id, 16).unwrap());
     let node = ids.fold(node, qmesh::NodeBuilder::accept_store);
-    let _node =
+    let mut terminated = signal(SignalKind::terminate()).unwrap();
+    let node =
         node.serve(CounterServer::per_key(|_| Sums::default()).durable(Configured)).start().await.unwrap();
-    pending::<()>().await;
+    terminated.recv().await;
+    node.shutdown().await;
 }
 
 /// Checks that a write of each user fails or keeps waiting, and stops the node.
