@@ -8,6 +8,7 @@ use std::{
     fs,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use qmesh::{
@@ -76,10 +77,19 @@ impl OperatorDir {
         fs::read_dir(&self.path)?.filter_map(|entry| entry.map(numbered).transpose()).collect()
     }
 
-    /// Whether the file in force differs from the last one that was applied from here, or else seen from here.
-    pub(crate) fn knows_other_file(&self, status: &PolicyStatus) -> bool {
+    /// Whether the file in force is unknown to the author of another one, which was last changed at `written_at`.
+    ///
+    /// That is so if it differs from the last one that was applied from here, or else seen from here. A new copy of the
+    /// key knows none, so the times decide: a CI job checks its file out anew, while an older file predates the change.
+    /// A read-only directory may have applied the file itself.
+    pub(crate) fn has_missed(&self, status: &PolicyStatus, written_at: Option<SystemTime>) -> bool {
         let seen = || fs::read_to_string(self.policies().ok()?.pop_last()?.1).ok();
-        fs::read_to_string(&self.applied).ok().or_else(seen).is_some_and(|source| source != status.source)
+        if let Some(source) = fs::read_to_string(&self.applied).ok().or_else(seen) {
+            return source != status.source;
+        }
+        let applied_at = status.applied.as_ref().map(|it| UNIX_EPOCH + Duration::from_millis(it.number));
+        written_at.zip(applied_at).is_some_and(|(written_at, applied_at)| written_at < applied_at)
+            && tempfile::tempfile_in(&self.path).is_ok()
     }
 
     /// Reports a mesh whose `newest` policy is older than the copy here, or whose `status` lacks its file.

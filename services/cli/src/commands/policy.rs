@@ -100,10 +100,11 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             warnings
                 .iter()
                 .for_each(|warning| notice(&format!("warning: {}", locate(&file, warning)), output));
-            replace::run(editor, Change::Apply(policy), args, output).await
+            let written_at = file.metadata().and_then(|it| it.modified()).ok();
+            replace::run(editor, Change::Apply(policy), written_at, args, output).await
         }
         Action::Undo(args) => {
-            replace::run(change::Editor::connect(&args.mesh).await?, Change::Undo, args, output).await
+            replace::run(change::Editor::connect(&args.mesh).await?, Change::Undo, None, args, output).await
         }
         Action::Restore { directory, target } => {
             super::backup::policy::run(&directory, &target, output).await

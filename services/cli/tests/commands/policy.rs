@@ -229,16 +229,34 @@ async fn apply_shows_its_diff_and_does_not_replace_the_unseen_file_of_another_au
     expect(&with_file(&host, "apply", "# Theirs.\n# Ours.").await, 0, &["by client/team", "+# Ours."]);
 }
 
+fn copy_root_key(host: &Host, to: &str) {
+    let (own, copy) = (host.path().join(".qmesh/authority"), host.path().join(to));
+    fs::create_dir(&copy).unwrap();
+    for file in own.read_dir().unwrap().map(Result::unwrap).filter(|file| file.path().is_file()) {
+        fs::copy(file.path(), copy.join(file.file_name())).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_fresh_copy_of_the_root_key_removes_a_denial_only_with_a_later_file() {
+    let host = Host::new();
+    let _node = host.start(&["serve", "echo.Echo"]).await;
+    copy_root_key(&host, "fresh");
+    fs::write(host.path().join("older.toml"), "# No rules.").unwrap();
+    expect(&with_file(&host, "apply", "[[deny]]\ncallers = \"client/intern\"\ncalls = \"*\"").await, 0, &[]);
+    let apply = async || host.run(&["policy", "apply", "older.toml", "--dir", "fresh"]).await;
+    expect(&apply().await, 1, &["--replaces"]);
+    // A CI job checks its file out anew.
+    fs::write(host.path().join("older.toml"), "# No rules.").unwrap();
+    expect(&apply().await, 0, &["-[[deny]]"]);
+}
+
 #[tokio::test]
 async fn a_second_user_of_the_root_key_removes_no_denial_unseen() {
     let host = Host::new();
     let _node = host.start(&["serve", "echo.Echo"]).await;
     expect(&with_file(&host, "apply", "# The older file.").await, 0, &[]);
-    let (own, copy) = (host.path().join(".qmesh/authority"), host.path().join("copy"));
-    fs::create_dir(&copy).unwrap();
-    for file in own.read_dir().unwrap().map(Result::unwrap).filter(|file| file.path().is_file()) {
-        fs::copy(file.path(), copy.join(file.file_name())).unwrap();
-    }
+    copy_root_key(&host, "copy");
     fs::write(host.path().join("deny.toml"), "[[deny]]\ncallers = \"client/intern\"\ncalls = \"*\"").unwrap();
     host.json(&["policy", "apply", "deny.toml", "--dir", "copy"]).await;
     // This keeps a copy of the new file, but does not show it.

@@ -1,6 +1,6 @@
 //! `qmesh policy apply`, `undo` and `diff`: show what a file changes, and replace only one that was seen.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::SystemTime};
 
 use qmesh::policy::{Change, Policy, PolicyStatus};
 use qmesh_terminal::{
@@ -27,17 +27,19 @@ pub(super) struct ReplaceArgs {
     pub(super) mesh: OperatorArgs,
 }
 
-/// Applies or undoes a file.
+/// Applies a file that was last changed at `written_at`, or undoes one.
 pub(super) async fn run(
     mut editor: Editor,
     change: Change,
+    written_at: Option<SystemTime>,
     args: ReplaceArgs,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     let before = editor.node.policy_status().await?;
     (editor.replaces, editor.force) = (args.replaces, args.force);
     if editor.replaces.is_empty() {
-        check_author(&editor, &change, &before, output)?;
+        let is_unseen = removes_denial(&change, &before) && editor.dir.has_missed(&before, written_at);
+        check_author(&editor, &change, &before, is_unseen, output)?;
         editor.replaces.push(before.applied.as_ref().map_or(before.number, |it| it.number));
     }
     let (has_changed, status) = editor.change(change).await?;
@@ -55,14 +57,15 @@ pub(super) async fn run(
 }
 
 /// Refuses to take away lines that somebody else has applied. A file that has them all was evidently made from theirs.
+/// The users of one key have one name, so `is_unseen` says that another of them has applied the file.
 fn check_author(
     editor: &Editor,
     change: &Change,
     before: &PolicyStatus,
+    is_unseen: bool,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let is_foreign =
-        |by: &str| by != editor.key.signer().name() || removes_unseen_denial(editor, change, before);
+    let is_foreign = |by: &str| by != editor.key.signer().name() || is_unseen;
     let Some(theirs) = before.applied.as_ref().filter(|it| is_foreign(&it.by)) else { return Ok(()) };
     let mut facts = json!({"number": theirs.number, "by": theirs.by});
     if let Change::Apply(policy) = change {
@@ -81,11 +84,9 @@ fn check_author(
     Err(Problem::new(Exit::Failed, what).hint(hint).facts(facts).into())
 }
 
-/// The users of one key have one name. Another of them has applied the file if this directory knows a different one.
-fn removes_unseen_denial(editor: &Editor, change: &Change, before: &PolicyStatus) -> bool {
+fn removes_denial(change: &Change, before: &PolicyStatus) -> bool {
     let Change::Apply(policy) = change else { return false };
     Policy::parse(&before.source).is_ok_and(|in_force| !policy.keeps_denials_of(&in_force))
-        && editor.dir.knows_other_file(before)
 }
 
 /// A unified diff from the file in force to `source`. Empty if they are equal.
