@@ -105,10 +105,10 @@ pub mod raw {
         call::{
             meter::{Meter, StreamDirection},
             notes::AnswerMetadata,
-            raw::{OwnError, RawAnswer, RawBody, RawError},
+            raw::{Assessment, OwnError, RawAnswer, RawBody, RawError},
             waiter::forwarded_calls,
         },
-        client::{RawClient, RawMethod, RawRequest},
+        client::{Affinity, ProxyReply, ProxyTerms, RawClient, RawMethod, RawRequest, StreamStatus},
         handle::served::{ServeError, Served},
         service::{HeldPermit, RawCall, RawContract, RawServer, RawServerError, RawService, StreamTrailers},
         telemetry::CallSummary,

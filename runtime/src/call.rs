@@ -19,6 +19,7 @@ pub(crate) mod pattern;
 pub(crate) mod raw;
 pub(crate) mod released;
 pub(crate) mod stream;
+pub(crate) mod submethod;
 pub(crate) mod uncaught;
 pub(crate) mod waiter;
 

@@ -31,6 +31,7 @@ mod stream_call;
 
 use std::sync::Arc;
 
+pub use balance::Affinity;
 pub use call::Call;
 pub(crate) use context::node_of;
 pub use deferred::StoredResponse;
@@ -46,8 +47,9 @@ pub use outgoing::local_call::Make;
 pub(crate) use outgoing::reply_timeout::ReplyTimeout;
 pub(crate) use outgoing::stream_end::StreamEnd;
 pub(crate) use raw::{EncodedStreams, ReplyWithStream, StartedStreams, attempts_by_name, route_to_signature};
-pub use raw::{RawClient, RawMethod, RawRequest};
+pub use raw::{ProxyReply, RawClient, RawMethod, RawRequest, StreamStatus};
 pub(crate) use retry::attempts::{CallAttempts, DedicatedChannel, StreamEndpoint};
+pub use retry::proxied::ProxyTerms;
 pub use routing::candidates::Candidate;
 pub(crate) use routing::choice::Choice;
 pub(crate) use routing::remote::PeerEndpoint;

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 use crate::limit::{Limit, VALUE_MAX};
 
+/// The default of [`Config::call_timeout`].
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default maximum depth of nested calls. Part of the protocol: this value is omitted on the wire.
 pub(crate) const HOPS: u32 = 32;
 /// Default retry budget for a whole call tree. Part of the protocol, like [`HOPS`].
@@ -266,7 +268,7 @@ impl Config {
             gossip,
             limits: Limits::default(),
             shards: 0,
-            call_timeout: Duration::from_secs(10),
+            call_timeout: CALL_TIMEOUT,
             drain_timeout: Duration::from_secs(25),
             stream_grace: None,
             seed_interval,

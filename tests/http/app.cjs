@@ -79,6 +79,8 @@ routes.get("/cut", (request, response) => {
   response.write(Buffer.alloc(Number(bytes), "x"), () => setTimeout(() => response.destroy(), 50));
 });
 routes.all("/drop", (_, response) => response.destroy());
+routes.get("/broken", (_, response) => response.writeHead(500).end());
+routes.get("/slow", (request, response) => setTimeout(() => response.end(), query(request).seconds * 1000));
 routes.all("/hang", () => {});
 routes.get("/forged", (_, response) => response.writeHead(503, { "qmesh-outcome": "not_sent" }).end("the server's own"));
 

@@ -103,8 +103,33 @@ def check_faults(here: Web) -> None:
     """The health path keeps answering 200, so only the requests themselves show a 500 or a hang."""
     for _ in range(2):
         here.member(here.express(), "orders", "--health", "/")
-    for name, fault in {"A server answers 500": "500", "A server hangs": "hang", "A server is killed": "die", "A node is killed": ""}.items():
+    for name, fault in {"A server answers 500": "500", "A server is killed": "die", "A node is killed": ""}.items():
         check_fault(here, name, fault)
+    Path(here.folder, "policy.toml").write_text('service.orders.hedge = ["get"]')
+    run(*here.command("policy", "apply", f"{here.folder}/policy.toml"))
+    check_fault(here, "A server hangs, and GET is hedged", "hang")
+
+
+def check_bad_routes(here: Web) -> None:
+    """One route always fails, and one is slow. The mesh knows neither by name."""
+    servers = [(here.member(here.express(), "mixed"), here.running[-2])[1] for _ in range(3)]
+    with loaded(here, "mixed", GETS) as load, ThreadPoolExecutor() as pool:
+        load.await_servers(3)
+
+        def fail() -> None:
+            while not load.stopped.is_set():
+                ask(load.port, "GET", "/broken")
+
+        others = [pool.submit(fail) for _ in range(3)]
+        slow = [pool.submit(ask, load.port, "GET", f"/slow?seconds={30 if IS_FULL else 3}", patience=100) for _ in range(6)]
+        load.await_requests(1000)
+        servers[0].kill()
+        statuses = [request.result().status for request in slow]
+        load.stopped.set()
+    for other in others:
+        other.result()
+    report(here, "A server is killed beside a broken and a slow route", load.answers)
+    here.expect(not any(it.failure for it in load.answers) and statuses == [200] * 6, f"a GET has failed; the slow ones: {statuses}")
 
 
 def check_fault(here: Web, name: str, fault: str) -> None:
@@ -170,6 +195,7 @@ def main() -> None:
         Path(here.folder, "posts").touch()
         check_canary(here)
         check_rolling_restart(here)
+        check_bad_routes(here)
         check_faults(here)
 
 

@@ -4,6 +4,7 @@
 Each binary is measured over the unencrypted Unix socket that nodes on one host use, and over QUIC. The routes take turns in each round.
 The result is the median rate of requests, its range, and the CPU time that the two proxies use per request.
 A small response has 100 bytes, and a large one 1 MiB. The number in a workload's name counts its connections.
+The service has 100 routes, and haproxy none.
 """
 
 import argparse
@@ -14,6 +15,8 @@ from web import MIB, check, run, web
 
 # isort: split
 from routes import HEADING, Result, Route, Trial, Workload, compare, haproxy, nodes
+
+ROUTES = [f"--route=r{number}=GET /api/r{number}/{{id}}" for number in range(98)] + ["--route=small=GET /small", "--route=large=GET /large"]
 
 
 def wrk(path: str, connections: int) -> Workload:
@@ -42,7 +45,7 @@ def main() -> None:
         routes = [Route("direct", servers), haproxy(here, servers, "http")]
         for number, binary in enumerate(options.binaries, 1):
             here.qmesh = os.path.abspath(binary)
-            routes += [nodes(here, f"qmesh {number}", path, servers, "http") for path in ("unix", "quic")]
+            routes += [nodes(here, f"qmesh {number}", path, servers, "http", *ROUTES) for path in ("unix", "quic")]
         print(HEADING)
         for name in options.only:
             compare(name, known[name], routes, options.rounds, options.seconds)

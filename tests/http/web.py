@@ -72,8 +72,8 @@ class Way:
         return [*command, "-sS", "--max-time", str(PATIENCE), flag, *options, f"http://{self.service}.mesh{path}"]
 
 
-def ask(port: int, method: str, path: str, headers: Mapping[str, str] | None = None) -> Response:
-    with contextlib.closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
+def ask(port: int, method: str, path: str, headers: Mapping[str, str] | None = None, patience: float = PATIENCE) -> Response:
+    with contextlib.closing(HTTPConnection("127.0.0.1", port, timeout=patience)) as connection:
         connection.request(method, path, headers=headers or {})
         response = connection.getresponse()
         return Response(response.status, response.headers, response.read())

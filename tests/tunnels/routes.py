@@ -83,12 +83,12 @@ def haproxy(here: Stage, servers: dict[str, int], mode: str) -> Route:
     return Route("haproxy", near, dict.fromkeys(servers, proxies))
 
 
-def nodes(here: Stage, label: str, path: str, servers: dict[str, int], scheme: str) -> Route:
+def nodes(here: Stage, label: str, path: str, servers: dict[str, int], scheme: str, *options: str) -> Route:
     """Starts a mesh of two nodes for each server, and waits until their session uses `path`."""
     route = Route(f"{label}, {path}")
     for name, port in servers.items():
         mesh, proxies = f"mesh-{len(here.running)}", []
-        for command in (("expose", f"{scheme}://127.0.0.1:{port}", "--as", name), ("forward", name)):
+        for command in (("expose", f"{scheme}://127.0.0.1:{port}", "--as", name, *options), ("forward", name)):
             said = here.node(*command, "--name", command[0], mesh=mesh)
             proxies.append(here.running[-1].pid)
             if path == "quic":

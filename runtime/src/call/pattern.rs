@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use qmesh_transport::{NodeId, Role};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-use crate::call::Caller;
+use crate::call::{Caller, submethod};
 
 /// A pattern of callers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,7 +80,11 @@ impl CallerPattern {
 
 impl CallPattern {
     pub(crate) fn matches(&self, service: &str, method: &str) -> bool {
-        self.service.matches(service) && self.method.matches(method)
+        self.service.matches(service) && self.matches_method(method)
+    }
+
+    pub(crate) fn matches_method(&self, method: &str) -> bool {
+        submethod::names(method).any(|name| self.method.matches(name))
     }
 }
 
@@ -146,7 +150,7 @@ impl FromStr for CallPattern {
         // Reject capitals. Method names are lowercase, so such a pattern would never match, and would deny
         // nothing.
         let is_method =
-            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_*".contains(&byte);
+            |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_*:".contains(&byte);
         if service.is_empty()
             || method.is_empty()
             || !service.bytes().all(is_service)

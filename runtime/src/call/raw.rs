@@ -54,6 +54,16 @@ pub struct OwnError {
     pub metadata: AnswerMetadata,
 }
 
+/// What a proxied program means by its reply. See [`RawCall::assess`](crate::raw::RawCall::assess).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Assessment {
+    /// Whether the balancer and a canary's judge count a value as the service's own error, like status 404. Traces and
+    /// metrics still show a success.
+    pub is_error: bool,
+    /// Whether the caller sends the call to one other instance, even if the method is not idempotent.
+    pub is_retried: bool,
+}
+
 impl OwnError {
     /// Marks whether external clients may read this error.
     #[must_use]
@@ -78,5 +88,27 @@ impl From<RawBody> for RawAnswer {
     /// Creates a response without headers or trailers.
     fn from(body: RawBody) -> Self {
         Self { body, metadata: AnswerMetadata::default() }
+    }
+}
+
+// === impl Assessment ===
+
+#[cfg(feature = "node")]
+impl Assessment {
+    /// The header of a reply that has an assessment.
+    pub(crate) const HEADER: &str = "qmesh-assessment";
+
+    pub(crate) const fn encode(self) -> &'static str {
+        match (self.is_error, self.is_retried) {
+            (false, false) => "",
+            (true, false) => "error",
+            (false, true) => "retry",
+            (true, true) => "error,retry",
+        }
+    }
+
+    pub(crate) fn decode(text: &str) -> Self {
+        let has = |word| text.split(',').any(|found| found == word);
+        Self { is_error: has("error"), is_retried: has("retry") }
     }
 }

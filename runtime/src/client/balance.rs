@@ -23,6 +23,7 @@ use qmesh_discovery::{NodeRecord, Snapshot};
 use qmesh_transport::NodeId;
 
 use self::instance::ServiceHealth;
+pub use self::pool::Affinity;
 pub(crate) use self::{
     instance::Instance,
     latency::{MethodSlot, STALL_MIN},

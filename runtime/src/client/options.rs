@@ -434,9 +434,10 @@ impl AttemptRecord {
             self.ticket = None;
         }
         if let Some(span) = self.span.take() {
-            span.end(
-                end.map(|kind| if kind == AnswerKind::Value { Status::Ok } else { Status::ServiceError }),
-            );
+            span.end(end.map(|kind| match kind {
+                AnswerKind::Value | AnswerKind::Declined => Status::Ok,
+                AnswerKind::Error(_) => Status::ServiceError,
+            }));
         }
     }
 }

@@ -9,7 +9,7 @@ mod record;
 mod streams;
 
 pub use self::{
-    attached::RawMethod,
+    attached::{ProxyReply, RawMethod, StreamStatus},
     client::{RawClient, RawRequest},
 };
 pub(crate) use self::{

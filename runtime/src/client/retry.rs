@@ -3,6 +3,7 @@
 pub(super) mod attempts;
 pub(super) mod budget;
 pub(super) mod hedge;
+pub(super) mod proxied;
 pub(super) mod reach;
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +13,7 @@ use qmesh_transport::{Backoff, NodeId};
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    call::{Failure, Method, Outcome, Reason, inherited::HandlerReport},
+    call::{Failure, Method, Outcome, Reason, inherited::HandlerReport, submethod},
     client::{
         PeerEndpoint,
         balance::Tier,
@@ -29,6 +30,17 @@ const REFUSALS_MAX: usize = 3;
 /// Backoff before a call returns to the nodes where it has failed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(320));
 
+/// Why a call is sent again.
+#[derive(Clone, Copy)]
+pub(super) enum RetryCause {
+    /// The instance's rules or contract do not fit the call, so the retry adds no load.
+    Mismatch,
+    NotExecuted,
+    UnknownOutcome,
+    /// The instance has stalled, or has replied with an error.
+    Hedge,
+}
+
 impl CallAttempts {
     /// Like [`retry`](Self::retry), after an attempt at `remote`.
     pub(super) fn retry_after(&mut self, remote: &PeerEndpoint, failure: Failure) -> Result<(), Failure> {
@@ -40,7 +52,8 @@ impl CallAttempts {
     /// runs in another program, which may exit while this node keeps running.
     pub(super) fn may_retry_local(&self, local: &Endpoint) -> bool {
         let wanted = self.route.spec.methods.get(self.terms.method);
-        let is_wanted = |method: &&Method| wanted.is_some_and(|wanted| wanted.name == method.name);
+        let is_wanted =
+            |method: &&Method| wanted.is_some_and(|it| submethod::parent(&it.name) == method.name);
         // An attempt has a ticket (the balancer's record of it) if there are several instances.
         self.terms.ticket().is_some()
             || self.terms.key().is_some()
@@ -63,8 +76,8 @@ impl CallAttempts {
         self.failed_nodes.push(at.node);
         // Only this attempt's outcome decides whether a retry is safe: the outcomes of earlier attempts were
         // already checked.
-        let is_repeatable = outcome != Outcome::Unknown
-            || (at.is_idempotent && self.is_idempotent_for_caller() && self.reruns_left != Some(0));
+        let is_repeatable =
+            outcome != Outcome::Unknown || (self.is_idempotent(at) && self.reruns_left != Some(0));
         let is_safe = is_repeatable
             || (at.is_durable && self.terms.key_expiry_ms().is_some() && reason != Reason::Panicked);
         if !is_repeatable {
@@ -82,12 +95,16 @@ impl CallAttempts {
         // Retries after the reasons below bypass the retry budget that this node's clients of the service
         // share (the route's budget). During a rollout, instances differ in their rules and methods, so more
         // calls need a retry than that budget allows.
-        let adds_load = !is_mismatch(reason);
+        let cause = match outcome {
+            _ if is_mismatch(reason) => RetryCause::Mismatch,
+            Outcome::Unknown => RetryCause::UnknownOutcome,
+            _ => RetryCause::NotExecuted,
+        };
         let mut failure = failure.at(at.name).after(self.last_failure.as_ref());
         if !may_retry || Instant::now() >= self.deadline() {
             return Err(failure);
         }
-        if spends_retry && let Err(budget_owner) = self.spend_retry(adds_load) {
+        if spends_retry && let Err(budget_owner) = self.spend_retry(cause) {
             self.node.counters().refused_retries.increment();
             failure.add(&format!("not retried: {budget_owner} has exhausted its retry budget"));
             return Err(failure);
@@ -164,24 +181,30 @@ impl CallAttempts {
             && !self.node.snapshot().node(target.node).is_some_and(is_listed)
     }
 
-    /// Whether the caller's contract declares the method idempotent. Both sides must agree, because a newer
-    /// version of the service may have changed this.
-    pub(super) fn is_idempotent_for_caller(&self) -> bool {
-        self.route.spec.idempotent.get(self.terms.method).copied().unwrap_or(false)
+    /// Whether the call may run twice. The caller's contract and the service must agree, because a newer version
+    /// of the service may have changed this.
+    pub(super) fn is_idempotent(&self, at: Destination<'_>) -> bool {
+        match &self.proxied {
+            Some(proxied) => proxied.terms.is_idempotent,
+            None => at.is_idempotent && self.route.spec.idempotent.get(self.terms.method) == Some(&true),
+        }
     }
 
     /// Spends one retry from the call tree's budget and, if the retry adds load, one from the route's budget.
     ///
     /// # Errors
     /// Returns the name of the exhausted budget, for an error message.
-    pub(super) fn spend_retry(&mut self, adds_load: bool) -> Result<(), &'static str> {
+    pub(super) fn spend_retry(&mut self, cause: RetryCause) -> Result<(), &'static str> {
         if !self.terms.spend_retry() {
             return Err("the call tree");
         }
-        if adds_load && !self.route.budget.withdraw() {
-            return Err("this node's client of the service");
-        }
-        Ok(())
+        let budget = match (cause, &self.proxied) {
+            (RetryCause::Mismatch, _) => return Ok(()),
+            (RetryCause::UnknownOutcome, Some(proxied)) => &proxied.budgets.unknown_outcomes,
+            (RetryCause::Hedge, Some(proxied)) => &proxied.budgets.hedges,
+            _ => &self.route.budget,
+        };
+        if budget.withdraw() { Ok(()) } else { Err("this node's client of the service") }
     }
 
     /// Takes the last failure, if no endpoint is expected to succeed later.

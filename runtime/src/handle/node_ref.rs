@@ -329,7 +329,7 @@ impl NodeRef {
         let name = signature.split('(').next().unwrap_or_default().to_owned();
         let method = OpenMethod { name, signature: signature.to_owned() };
         let route = client::route_to_signature(&self.0, caller.cloned(), service, codec, method);
-        RawMethod { node: Arc::clone(&self.0), route }
+        RawMethod::new(&self.0, route)
     }
 
     /// Fetches the description of a service, from this node if it serves it, or else from the most recently

@@ -6,7 +6,7 @@ use qmesh_transport::Role;
 use serde::Serialize;
 
 use crate::{
-    call::pattern::CallerPattern,
+    call::{pattern::CallerPattern, submethod},
     collections::SortErased,
     description::Description,
     policy::model::{Policy, Scope, ServicePolicy, Setting},
@@ -94,7 +94,7 @@ impl Review<'_> {
                 self.unknown(*line, "running service", &pattern.service.0, names());
             } else if let Some(described) = described.filter(|_| pattern.method.0 != "*") {
                 let methods = || described.iter().flat_map(|it| &it.methods).map(|method| &*method.name);
-                if !methods().any(|method| pattern.method.matches(method)) {
+                if !methods().any(|method| pattern.matches_method(method)) {
                     self.unknown(
                         *line,
                         &format!("method of {}", pattern.service.0),
@@ -196,7 +196,8 @@ impl Review<'_> {
         for (line, name, is_hedged) in
             hedged.chain(policy.methods.keys().map(|name| (policy.line, name, false)))
         {
-            match methods.iter().find(|method| method.name == *name) {
+            let named = methods.iter().filter(|it| submethod::names(&it.name).any(|own| own == name));
+            match named.min_by_key(|method| !method.idempotent) {
                 None => self.unknown(
                     line,
                     &format!("method of {service}"),

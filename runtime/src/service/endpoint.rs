@@ -544,6 +544,7 @@ impl Endpoint {
     ) -> BoxFuture<'a, Result<Settled<RawReply>, Failure>> {
         Box::pin(async move {
             negotiate::codec_named(codec.name(), &self)?;
+            let method = self.core.submethod(method, arguments).unwrap_or(method);
             let scope = self.scope_without_channel(guest, method, &conditions.head.labels)?;
             let since = Instant::now();
             let deadline = conditions.deadline.unwrap_or(since);

@@ -93,6 +93,9 @@ pub enum RawServerError {
     /// The description has more methods than a contract may have. Contains the count.
     #[error("the service has {0} methods; a contract has at most 256")]
     TooManyMethods(usize),
+    /// The description has more [submethods](Server::submethods) than a service may have. Contains the count.
+    #[error("the service has {0} routes, counted once for each method; the limit is 8192")]
+    TooManySubmethods(usize),
     /// Two methods have this name.
     #[error("the service has two methods named {0:?}")]
     SameName(String),
@@ -147,7 +150,13 @@ impl Described {
             return Err(RawServerError::Name(wrong));
         }
         let methods = table::of(&description.methods, has_state)?;
-        Ok(Arc::new(Self { description, methods, schema_digest: None, revised: Arc::default() }))
+        Ok(Arc::new(Self {
+            description,
+            methods,
+            schema_digest: None,
+            revised: Arc::default(),
+            select_submethod: None,
+        }))
     }
 }
 

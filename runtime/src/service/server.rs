@@ -11,6 +11,7 @@ pub(crate) use self::{
     settings::{AnyServer, Extension, ServiceStartError, Settings, SpawnableService},
     start::MakeAround,
 };
+use super::contract::described::SelectSubmethod;
 use crate::{
     call::Caller,
     codec::Codec,
@@ -148,6 +149,21 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
+    /// Lets the arguments of a call to a [raw](crate::raw) service select a *submethod*, as the path of an HTTP
+    /// request selects a route. Other services ignore this.
+    ///
+    /// The description lists the submethod `order` of `get` as the method `get:order`, without streams. `select` gets
+    /// the index of the method that was called and its arguments, and returns the index of the method to run. Rules,
+    /// rate limits, metrics and traces then apply to that one. A pattern matches a submethod by its whole name, or by
+    /// either part. A function given to [`authorize`](Self::authorize) gets the whole name, for each call.
+    #[must_use]
+    pub fn submethods(mut self, select: impl Fn(usize, &[u8]) -> usize + Send + Sync + 'static) -> Self {
+        if let Some(described) = &mut self.settings.described {
+            Arc::make_mut(described).select_submethod = Some(SelectSubmethod(Arc::new(select)));
+        }
+        self
+    }
+
     /// Sets the name of the service in the mesh (default: the name of its contract).
     ///
     /// One contract can be served under several names as separate services, even on one node. Clients find
@@ -263,7 +279,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
 
     /// Declares that the service and its companions are infrastructure, as qmesh's own services do. Logs, the
     /// CLI's tables and the console fold them while they are healthy. This does not restrict who may call them.
-    /// A raw service does not start with this setting.
+    /// A raw service with methods does not start with this setting.
     #[must_use]
     pub const fn internal(mut self) -> Self {
         self.settings.is_internal = true;

@@ -1,6 +1,6 @@
 //! The lifecycle of a node that a command runs, configured by `NodeArgs`.
 
-use std::{future::pending, process::ExitCode, time::Duration};
+use std::{future::pending, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::builder::NonEmptyStringValueParser;
 use qmesh::{
@@ -8,7 +8,8 @@ use qmesh::{
     DataDirError, Node, NodeBuilder, OpenConsole, StartError,
 };
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
-use qmesh_terminal::{exit::Problem, output::OutputFormat};
+use qmesh_http::AccessLog;
+use qmesh_terminal::{exit::Problem, output::OutputFormat, text};
 
 use crate::{
     buffered_log::BufferedLog,
@@ -28,6 +29,24 @@ pub(crate) struct DrainArgs {
     /// How long running requests and open connections may take at shutdown [default: 25s for HTTP, 10m for a tunnel].
     #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
     pub(crate) drain_timeout: Option<Duration>,
+}
+
+/// The flag for the access log of a command that carries HTTP.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct AccessLogArgs {
+    /// Append a line of JSON for each request to an HTTP service to this file; - is standard output.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) access_log: Option<PathBuf>,
+}
+
+impl AccessLogArgs {
+    /// On failure, shuts the node down so that its peers do not declare it dead.
+    pub(crate) async fn open(&self, node: &Node) -> Result<(), Problem> {
+        let Some(path) = &self.access_log else { return Ok(()) };
+        let Err(why) = AccessLog::open(&node.into(), path) else { return Ok(()) };
+        node.shutdown().await;
+        Err(Problem::usage(format!("the access log {} cannot be opened: {why}", text::path(path))))
+    }
 }
 
 /// The default name and the services of a command's node.

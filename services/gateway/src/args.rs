@@ -60,6 +60,10 @@ pub struct GatewayArgs {
     /// Accept plaintext requests for this host name, for a proxy on this host. May be repeated.
     #[arg(long, env = "QMESH_GATEWAY_HOST", value_name = "HOST", value_delimiter = ',')]
     gateway_host: Vec<String>,
+    /// Believe the X-Forwarded-* headers that a proxy at this address sends for a published HTTP service: an IP
+    /// address, or a network such as 10.0.0.0/8. May be repeated.
+    #[arg(long, env = "QMESH_GATEWAY_TRUSTED_PROXY", value_name = "ADDRESS", value_delimiter = ',')]
+    gateway_trusted_proxy: Vec<String>,
     /// How long an HTTP connection stays open between requests (default: 620s). It must exceed the idle
     /// timeout of a load balancer in front.
     #[arg(long, env = "QMESH_GATEWAY_IDLE", value_name = "DURATION")]
@@ -159,6 +163,8 @@ impl GatewayArgs {
         let gateway =
             self.gateway_origin.iter().map(|origin| origin.trim()).fold(gateway, Gateway::allow_origin);
         let gateway = self.gateway_host.iter().map(|host| host.trim()).fold(gateway, Gateway::allow_host);
+        let gateway =
+            self.gateway_trusted_proxy.iter().map(|it| it.trim()).fold(gateway, Gateway::trust_proxy);
         let gateway = self.gateway_http.iter().fold(gateway, |gateway, value| match value.split_once('=') {
             Some((service, place)) => gateway.publish_http(service.trim(), place.trim()),
             None => gateway.publish_http(value.trim(), format!("/{}", value.trim())),
@@ -211,6 +217,7 @@ impl GatewayArgs {
             ("cert", self.gateway_cert.is_some()),
             ("origin", !self.gateway_origin.is_empty()),
             ("host", !self.gateway_host.is_empty()),
+            ("trusted-proxy", !self.gateway_trusted_proxy.is_empty()),
             ("idle", self.gateway_idle.is_some()),
             ("contracts", self.gateway_contracts.is_some()),
         ];

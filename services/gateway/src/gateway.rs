@@ -23,6 +23,7 @@ use crate::{
         files::Files,
         origins::Origins,
         publications::Publications,
+        trusted_proxies::TrustedProxies,
     },
     port::{Frontend, Port, PortAddress, Ports},
     protocols::qtalk::publish::Publisher,
@@ -45,6 +46,7 @@ pub struct Gateway {
     hosts: Vec<String>,
     files: Files,
     publications: Publications,
+    trusted_proxies: Vec<String>,
     limits: Limits,
 }
 
@@ -60,6 +62,7 @@ impl Gateway {
             hosts: Vec::new(),
             files: Files::default(),
             publications: Publications::default(),
+            trusted_proxies: Vec::new(),
             limits: Limits::default(),
         }
     }
@@ -139,6 +142,13 @@ impl Gateway {
         self
     }
 
+    /// Believes the `X-Forwarded-*` headers that a proxy sends for a published HTTP service. `address` is the proxy's IP
+    /// address, or a network such as `10.0.0.0/8`.
+    pub fn trust_proxy(mut self, address: impl Into<String>) -> Self {
+        self.trusted_proxies.push(address.into());
+        self
+    }
+
     /// Sets the limits.
     pub const fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
@@ -174,12 +184,18 @@ impl Gateway {
                 "a published HTTP service needs an HTTP port; add --gateway ADDRESS".to_owned(),
             ));
         }
+        if self.publications.is_empty() && !self.trusted_proxies.is_empty() {
+            return Err(invalid(
+                "a trusted proxy applies only to HTTP services; add --gateway-http NAME".to_owned(),
+            ));
+        }
         let hosts: Vec<_> = self.hosts.iter().cloned().chain(self.publications.hosts()).collect();
         let frontend = Frontend {
             certificate,
             origins: Arc::new(Origins::new(&self.origins, &hosts).map_err(invalid)?),
             files: self.files.clone(),
             publications: self.publications.clone(),
+            trusted_proxies: TrustedProxies::new(&self.trusted_proxies).map_err(invalid)?,
             publisher: Publisher::new(node.clone()),
         };
         let shared = self.into_shared(node).map_err(invalid)?;

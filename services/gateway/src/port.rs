@@ -25,7 +25,7 @@ use crate::{
     },
     http::{
         certificate::Certificate, connection, files::Files, origins::Origins, publications::Publications,
-        router::Router,
+        router::Router, trusted_proxies::TrustedProxies,
     },
     protocols::{
         IncomingConnections, gopherpipe,
@@ -61,6 +61,7 @@ pub(crate) struct Frontend {
     pub(crate) origins: Arc<Origins>,
     pub(crate) files: Files,
     pub(crate) publications: Publications,
+    pub(crate) trusted_proxies: TrustedProxies,
     /// Publishes the services of qtalk peers in the mesh.
     pub(crate) publisher: Publisher,
 }
@@ -174,6 +175,7 @@ async fn bind(address: &mut PortAddress, shared: Arc<Shared>, frontend: &Fronten
                 origins,
                 frontend.files.clone(),
                 frontend.publications.clone(),
+                frontend.trusted_proxies.clone(),
             ));
             let accepted_max = router.gate.accepted_max();
             let serve = move |stream, remote| {

@@ -1,7 +1,9 @@
 //! Makes a call of each request to an HTTP service.
 
 use std::{
-    sync::{Arc, OnceLock},
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -13,49 +15,76 @@ use http::{
     header::{CONTENT_LENGTH, COOKIE, EXPECT, HOST},
     request::Parts,
 };
+use parking_lot::Mutex;
 use qmesh::{
     Caller, Codec, Failure, NodeRef, Outcome, Reason,
     policy::VERSION_KEY,
-    raw::{OwnError, RawAnswer, RawBody, RawError, RawMethod, RawRequest},
+    raw::{OwnError, ProxyReply, ProxyTerms, RawAnswer, RawBody, RawError, RawMethod, RawRequest},
 };
 use qmesh_ingress::{
     budget::{Account, Budget},
-    headers::{TIMEOUT, apply},
+    headers::{GRPC_TIMEOUT, TIMEOUT, apply, parse_grpc_timeout},
 };
 use tower::BoxError;
 
 use crate::{
+    access_log::AccessEntry,
     body::{Body, INLINE_BYTES_MAX, INLINE_WAIT_MAX, Start},
     contract::{self, VERBS, is_http_service},
     headers::{self, HEAD_BYTES_MAX},
     metrics::Metrics,
     problem::{not_sent, status_of},
+    routes::{
+        MeshMethod, Reach,
+        directory::{Follower, Tables},
+    },
+    sticky::Origin,
     telemetry::RequestLine,
-    wire,
+    wire::{self, Cleared},
 };
 
 /// Memory reserved for each request until its response starts, apart from its head and its body.
 const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// Time to wait for a body that is known to be small. After it, the body is streamed.
 const SMALL_BODY_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The default time in which a response must start, as in nginx.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
+/// Maximum routes for which a client keeps its budgets and its choice of instances. Beyond it, it starts over.
+const KEPT_ROUTES_MAX: usize = 512;
 
 /// A client of an HTTP service, and a `tower::Service` of requests. Clones share their channels, so keep it.
 ///
-/// A request needs only a path. The headers `qmesh-timeout-ms`, `qmesh-key`, `qmesh-version` and `traceparent` set
-/// the options of its call. If it asks for an upgrade, its body is what it sends after status 101.
+/// A request needs only a path. The headers `qmesh-timeout-ms`, `grpc-timeout`, `qmesh-key`, `qmesh-version` and
+/// `traceparent` set the options of its call. If it asks for an upgrade, its body is what it sends after status 101.
 #[derive(Clone, Debug)]
 pub struct Client(Arc<Shared>);
+
+/// The methods that a request may reach, as rules name them: `get`, or `get:order` for a route. There are several if the
+/// instances differ in their routes, or if a header or the spelling of the path may mislead a server.
+#[derive(Clone, Debug)]
+pub struct MeshMethods(Vec<Arc<str>>);
 
 #[derive(Debug)]
 struct Shared {
     node: NodeRef,
     service: String,
     caller: Option<Caller>,
-    methods: [OnceLock<RawMethod>; VERBS.len()],
+    tables: Follower,
+    /// By their names in rules.
+    methods: Mutex<BTreeMap<Arc<str>, RawMethod>>,
     account: Account,
     /// Without a caller, this differs from `account`, so that stalled streams leave room for small requests.
     streams: Account,
     metrics: Arc<Metrics>,
+}
+
+/// A request that is ready to be encoded.
+struct Outgoing<'a> {
+    head: &'a Parts,
+    head_bytes: usize,
+    body: Body,
+    call: RawRequest,
+    is_upgrade: bool,
 }
 
 impl Client {
@@ -79,7 +108,8 @@ impl Client {
             node,
             service: service.to_owned(),
             caller,
-            methods: Default::default(),
+            tables: Follower::default(),
+            methods: Mutex::default(),
             account,
             streams,
             metrics,
@@ -88,6 +118,24 @@ impl Client {
 
     pub(crate) fn node(&self) -> &NodeRef {
         &self.0.node
+    }
+
+    /// Returns the methods that a request may reach, for a proxy that has rules of its own. An instance refuses the request
+    /// if it would reach any other there.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn restrict<B>(&self, request: &mut Request<B>) -> MeshMethods {
+        let tables = self.0.tables.tables(&self.0.node, &self.0.service).await;
+        let (verb, mut names) = (contract::called_verb(request.method(), request.headers()), Vec::new());
+        for table in &tables.all {
+            let Reach { method, others } =
+                table.reach(verb, request.method(), request.uri().path(), request.headers());
+            names.extend([method].into_iter().chain(others).map(|it| Arc::clone(&table.methods[it].name)));
+        }
+        names.dedup();
+        request.extensions_mut().insert(Cleared(names.join(" ")));
+        MeshMethods(names)
     }
 
     /// Sends a request, and returns the server's response, whatever its status.
@@ -109,33 +157,94 @@ impl Client {
             head.headers.entry(CONTENT_LENGTH).or_insert_with(|| length.into());
         }
         let (client, body) = (self.clone(), Body::new(body, Reason::BadArguments));
-        Box::pin(async move { client.pass(head, body).await })
+        Box::pin(async move { client.pass(head, body, None).await })
     }
 
-    /// Sends a request with the framing that it has.
-    pub(crate) async fn pass(&self, head: Parts, body: Body) -> Result<Response<Body>, Failure> {
-        let Shared { node, service, metrics, .. } = &*self.0;
-        let mut verb = contract::verb(&head.method);
-        let response = self.0.exchange(&mut verb, head, body).await;
+    /// Sends a request from `peer` with the framing that it has.
+    pub(crate) async fn pass(
+        &self,
+        mut head: Parts,
+        body: Body,
+        peer: Option<IpAddr>,
+    ) -> Result<Response<Body>, Failure> {
+        let Shared { node, service, metrics, tables, .. } = &*self.0;
+        let tables = tables.tables(node, service).await;
+        let (call, is_upgrade) = (options(&head.headers), headers::asks_for_upgrade(&head.headers));
+        let head_bytes = normalize(&mut head, is_upgrade);
+        let (method, mut terms) = plan(&tables, &head);
+        if let Some(entry) = head.extensions.get::<AccessEntry>() {
+            entry.set_service(service);
+            entry.set_route(method.route());
+        }
+        let sticky = tables.all.iter().find_map(|table| table.profile.sticky.as_ref());
+        let session = sticky.map(|it| it.read(service, &head.headers, Origin { node: node.name(), peer }));
+        let cookie;
+        (terms.affinity, cookie) = session.unwrap_or_default();
+        let exchanging = async {
+            let request = Outgoing { head: &head, head_bytes: head_bytes?, body, call: call?, is_upgrade };
+            let (mut response, instance) = self.0.exchange(method, terms, request).await?;
+            if let Some((cookie, instance)) = cookie.zip(instance) {
+                cookie.update(instance, response.headers_mut());
+            }
+            Ok(response)
+        };
+        let response = exchanging.await;
         let status = response.as_ref().map_or_else(status_of, Response::status);
-        metrics.client.count(service, verb, status, || response.is_ok() || is_http_service(node, service));
+        metrics
+            .client
+            .count(service, &method.name, status, || response.is_ok() || is_http_service(node, service));
         response
     }
 }
 
+impl MeshMethods {
+    /// Their names. The first is the one that the request calls.
+    pub fn iter(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|name| &**name)
+    }
+}
+
+/// Returns the method that a request calls. It may run twice only if all instances say so.
+fn plan<'a>(tables: &'a Tables, head: &Parts) -> (&'a MeshMethod, ProxyTerms) {
+    let verb = contract::called_verb(&head.method, &head.headers);
+    let mut methods = tables
+        .all
+        .iter()
+        .map(|table| &table.methods[table.select(verb, head.method.as_str().as_bytes(), head.uri.path())]);
+    let (method, mut terms) = (methods.next().expect("there is always a table"), ProxyTerms::default());
+    terms.is_idempotent = tables.is_complete && method.is_idempotent && methods.all(|it| it.is_idempotent);
+    terms.default_timeout = Some(RESPONSE_TIME_MAX);
+    (method, terms)
+}
+
 impl Shared {
-    /// Replaces `verb` with the one that is called.
+    fn raw_method(&self, method: &MeshMethod) -> RawMethod {
+        let mut methods = self.methods.lock();
+        if let Some(known) = methods.get(&method.name) {
+            return known.clone();
+        }
+        if methods.len() >= KEPT_ROUTES_MAX {
+            methods.retain(|name, _| VERBS.contains(&&**name));
+        }
+        let (Self { node, service, caller, .. }, verb) = (self, VERBS[method.verb]);
+        let new = || node.raw_method(service, &contract::signature(verb), Codec::Protobuf, caller.as_ref());
+        let parent = methods.entry(verb.into()).or_insert_with(new).clone();
+        match method.route() {
+            Some(route) => {
+                methods.entry(Arc::clone(&method.name)).or_insert_with(|| parent.submethod(route)).clone()
+            }
+            None => parent,
+        }
+    }
+
+    /// Also returns the instance of the request's session.
     async fn exchange(
         &self,
-        verb: &mut usize,
-        mut head: Parts,
-        body: Body,
-    ) -> Result<Response<Body>, Failure> {
-        let Self { node, service, caller, account, streams, .. } = self;
-        let (mut call, is_upgrade) = (options(&head.headers)?, headers::asks_for_upgrade(&head.headers));
-        let head_bytes = normalize(&mut head, is_upgrade)?;
-        *verb = contract::called_verb(&head.method, &head.headers);
-        let verb = *verb;
+        method: &MeshMethod,
+        terms: ProxyTerms,
+        Outgoing { head, head_bytes, body, mut call, is_upgrade }: Outgoing<'_>,
+    ) -> Result<(Response<Body>, Option<u64>), Failure> {
+        let Self { node, account, streams, .. } = self;
         let (inline_bytes, wait) = match headers::content_length(&head.headers).map(usize::try_from) {
             _ if is_upgrade
                 || !body.is_streamed()
@@ -157,26 +266,25 @@ impl Shared {
             None => Start::unread(body),
         };
         call.upload = start.rest.take().map(|rest| wire::send(rest, node, streams.clone()));
-        call.arguments = wire::encode_request(&head, &start);
-        let method = self.methods[verb].get_or_init(|| {
-            node.raw_method(service, &contract::signature(VERBS[verb]), Codec::Protobuf, caller.as_ref())
-        });
+        call.arguments = wire::encode_request(head, &start);
         // Queries and headers often hold secrets.
         let shown = || serde_json::json!({ "method": head.method.as_str(), "path": head.uri.path() });
         let malformed = || Failure::new(Outcome::Unknown, Reason::BadReply, "the response is malformed");
         let summarize = |reply: Option<&Bytes>| {
             RequestLine(head.method.clone(), head.uri.clone()).summary(reply.and_then(wire::status))
         };
-        let (reply, rest) = method.call_summarized(call, shown, summarize).await;
-        let reply = match reply {
+        let ProxyReply { result, attachment, instance, .. } =
+            self.raw_method(method).proxy(call, terms, shown, summarize).await;
+        let reply = match result {
             Ok(RawAnswer { body: RawBody::Value(value), .. })
             | Err(RawError::Service(OwnError { value, .. })) => value,
             Ok(_) => return Err(malformed()),
             Err(RawError::Failed(failure)) => return Err(self.explain(failure)),
         };
         let reply = if reply.len() > REQUEST_OVERHEAD_BYTES { account.hold(reply) } else { reply };
-        let rest = rest.map(|items| wire::receive(items, node, streams.clone())).transpose()?;
-        wire::decode_response(reply, rest).ok_or_else(malformed)
+        let rest =
+            attachment.map(|(items, status)| wire::receive(items, Some(status), node, streams.clone()));
+        Ok((wire::decode_response(reply, rest.transpose()?).ok_or_else(malformed)?, instance))
     }
 
     fn explain(&self, failure: Failure) -> Failure {
@@ -201,11 +309,14 @@ fn options(headers: &HeaderMap) -> Result<RawRequest, Failure> {
             apply(&mut call, name, value).map_err(|why| not_sent(Reason::BadArguments, why))?;
         }
     }
+    // The server reports an invalid value.
+    let grpc_timeout = headers.get(GRPC_TIMEOUT).and_then(|it| parse_grpc_timeout(it.as_bytes()));
+    call.timeout = call.timeout.into_iter().chain(grpc_timeout).min();
     Ok(call)
 }
 
 /// Gives a head the form of HTTP/1.1, without hop-by-hop headers. Returns its size.
-fn normalize(
+pub(crate) fn normalize(
     Parts { method, uri, version, headers, .. }: &mut Parts,
     is_upgrade: bool,
 ) -> Result<usize, Failure> {

@@ -1,6 +1,6 @@
 //! Forwards the requests of one connection that hyper serves.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, net::IpAddr, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http::{
@@ -19,6 +19,7 @@ use crate::{
     exchange::Exchange,
     headers,
     http1::{ClientStream, Control, Reset},
+    other_hosts::OtherHosts,
     problem::not_sent,
     upgrade,
     wire::Interim,
@@ -35,6 +36,15 @@ const MEASURE_WAIT_MAX: Duration = Duration::from_secs(10);
 pub struct Connection {
     control: Control,
     can_reset: bool,
+    /// The client's address, for sticky sessions.
+    pub(crate) peer: Option<IpAddr>,
+}
+
+/// Where a request goes.
+#[derive(Clone, Copy)]
+pub(crate) enum Target<'a> {
+    Service(&'a Client),
+    OtherHost(&'a OtherHosts),
 }
 
 impl Connection {
@@ -46,7 +56,7 @@ impl Connection {
 
     pub(crate) fn with_reset<S>(stream: S, reset: Reset<S>) -> (Self, ClientStream<S>) {
         let (control, can_reset) = (Control::default(), !matches!(reset, Reset::Impossible));
-        (Self { control: control.clone(), can_reset }, ClientStream::new(stream, control, reset))
+        (Self { control: control.clone(), can_reset, peer: None }, ClientStream::new(stream, control, reset))
     }
 
     /// The reset of the stream that a `CONNECT` opens. In HTTP/2, other requests share the connection.
@@ -90,6 +100,19 @@ impl Connection {
         request: Request<Incoming>,
         cut: impl Future<Output = Failure> + Send + 'static,
     ) -> Result<Response<Body>, Failure> {
+        self.forward_to(Target::Service(client), request, cut).await
+    }
+
+    pub(crate) async fn forward_to(
+        &self,
+        target: Target<'_>,
+        request: Request<Incoming>,
+        cut: impl Future<Output = Failure> + Send + 'static,
+    ) -> Result<Response<Body>, Failure> {
+        let node = match target {
+            Target::Service(client) => client.node(),
+            Target::OtherHost(hosts) => &hosts.node,
+        };
         let (mut head, body) = request.into_parts();
         let (version, upgrade) = (head.version, head.extensions.remove::<OnUpgrade>());
         let exchange = Arc::<Exchange>::default();
@@ -104,10 +127,14 @@ impl Connection {
                 (exchange.upload(Body::received(body, version, Reason::BadArguments)), None)
             }
         };
-        let ending = Ending::of(client.node(), &head.method, &mut body);
+        let ending = Ending::of(node, &head.method, &mut body);
+        let sending = match target {
+            Target::Service(client) => client.pass(head, body, self.peer).left_future(),
+            Target::OtherHost(hosts) => hosts.send(head, body).boxed().right_future(),
+        };
         let response = tokio::select! {
             biased;
-            response = client.pass(head, body) => response?,
+            response = sending => response?,
             failure = ending.unanswered() => return Err(failure),
         };
         let mut response = ending.apply(response);
@@ -121,15 +148,15 @@ impl Connection {
         let has_length = response.headers().contains_key(CONTENT_LENGTH);
         if version == Version::HTTP_10 {
             if !has_length && !self.can_reset {
-                let response = response.map(|body| exchange.download(body, client.node(), cut));
-                return Box::pin(with_length(response, client.node())).await;
+                let response = response.map(|body| exchange.download(body, node, cut));
+                return Box::pin(with_length(response, node)).await;
             }
             self.control.set_must_reset(!has_length);
         }
         Ok(response.map(|body| match upgraded.filter(|_| has_switched) {
             Some((upgrade, upgraded)) => {
-                let drain = client.node().hold_drain();
-                client.node().spawn_named("http/upgrades", async move {
+                let drain = node.hold_drain();
+                node.spawn_named("http/upgrades", async move {
                     let Some((sent, writer)) = upgrade::halves(upgrade).await else { return };
                     // This fails if the service has already closed, which also ends `body`.
                     drop(upgraded.send(sent));
@@ -142,7 +169,7 @@ impl Connection {
                 });
                 Body::empty()
             }
-            None => match exchange.download(body, client.node(), cut) {
+            None => match exchange.download(body, node, cut) {
                 body if !body.is_streamed() || version == Version::HTTP_2 => body,
                 body => self.in_http1(body, version == Version::HTTP_11 && !has_length),
             },

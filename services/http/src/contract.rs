@@ -1,4 +1,4 @@
-//! The contract that all HTTP services share: one method per verb.
+//! The contract that all HTTP services share: one method per verb. Routes are its submethods.
 
 use std::sync::LazyLock;
 
@@ -12,8 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// The methods. Nodes recognize an HTTP service by their fingerprint, so the list must not change.
 pub(crate) const VERBS: [&str; 8] = ["get", "head", "options", "post", "put", "patch", "delete", "other"];
 /// The number of safe methods, which come first in [`VERBS`].
-const SAFE_VERBS: usize = 3;
-const OTHER: usize = VERBS.len() - 1;
+pub(crate) const SAFE_VERBS: usize = 3;
+pub(crate) const OTHER: usize = VERBS.len() - 1;
 
 static FINGERPRINT: LazyLock<u64> = LazyLock::new(|| {
     let mut signatures = VERBS.map(signature);
@@ -39,19 +39,20 @@ pub fn method_name(method: &Method) -> &'static str {
 /// The [names](method_name) of the methods that a request asks for in headers such as `X-HTTP-Method-Override`.
 /// Some servers obey those, so rules must allow them too.
 pub fn method_overrides(headers: &HeaderMap) -> impl Iterator<Item = &'static str> {
-    overrides(headers).map(|verb| VERBS[verb])
+    overrides(headers).map(|method| method_name(&method))
 }
 
 /// The verb that a request calls. An unsafe override replaces a safe method, which would be retried and hedged.
 pub(crate) fn called_verb(method: &Method, headers: &HeaderMap) -> usize {
     let own = verb(method);
-    if own < SAFE_VERBS { overrides(headers).find(|verb| *verb >= SAFE_VERBS).unwrap_or(own) } else { own }
+    let mut verbs = overrides(headers).map(|method| verb(&method));
+    if own < SAFE_VERBS { verbs.find(|verb| *verb >= SAFE_VERBS).unwrap_or(own) } else { own }
 }
 
-fn overrides(headers: &HeaderMap) -> impl Iterator<Item = usize> {
+pub(crate) fn overrides(headers: &HeaderMap) -> impl Iterator<Item = Method> {
     let values = headers.iter().filter(|(name, _)| is_override(name.as_str()));
     let methods = values.flat_map(|(_, value)| value.as_bytes().split(|byte| *byte == b','));
-    methods.filter_map(|method| Some(verb(&Method::from_bytes(method.trim_ascii()).ok()?)))
+    methods.filter_map(|method| Method::from_bytes(method.trim_ascii()).ok())
 }
 
 pub(crate) fn is_override(name: &str) -> bool {
@@ -71,15 +72,20 @@ pub(crate) fn signature(verb: &str) -> String {
     format!("{verb}(request: HttpRequest) -> HttpResponse")
 }
 
-pub(crate) fn description(name: &str) -> Description {
-    let method = |(index, verb): (usize, &str)| MethodDescription {
-        name: verb.to_owned(),
-        signature: signature(verb),
-        idempotent: index < SAFE_VERBS,
+/// `methods` has the name, the documentation and the idempotence of each.
+pub(crate) fn description<'a>(
+    name: &str,
+    methods: impl Iterator<Item = (&'a str, String, bool)>,
+) -> Description {
+    let method = |(name, docs, idempotent): (&str, _, _)| MethodDescription {
+        name: name.to_owned(),
+        signature: signature(name),
+        docs,
+        idempotent,
         ..MethodDescription::default()
     };
     let advice = format!("it is an HTTP service: use `qmesh forward {name}`, or publish it on a gateway");
-    let methods = VERBS.into_iter().enumerate().map(method).collect();
+    let methods = methods.map(method).collect();
     Description {
         service: name.to_owned(),
         docs: "An HTTP service.".to_owned(),

@@ -1,18 +1,24 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
 //! feature `__fuzzing`, which is for `fuzz/` alone.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::{
-    HeaderName, HeaderValue, Request,
-    header::{CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE},
+    HeaderMap, HeaderName, HeaderValue, Method, Request,
+    header::{CONTENT_LENGTH, COOKIE, TRANSFER_ENCODING, UPGRADE},
 };
 
 use crate::{
     body::{Body, Start},
     framing::Framing,
     headers,
+    profile::Profile,
+    routes::{Table, directory::Announced},
     sites::Sites,
+    statuses::Statuses,
+    sticky::{Origin, Sticky},
     url::ServerUrl,
     websocket::Position,
     wire,
@@ -88,6 +94,36 @@ pub fn http_url(bytes: &[u8]) {
     }
 }
 
+/// An OpenAPI document or an announced table. Or lines with routes and settings, and then a path.
+pub fn http_routes(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let document = serde_json::from_str(&text).unwrap_or_default();
+    let _invalid = (Announced::read(&text), Profile::new().openapi(&document, None).map(Table::new));
+    let (lines, path) = text.rsplit_once('\n').unwrap_or(("", &text));
+    let mut headers = HeaderMap::new();
+    headers.extend(HeaderValue::from_str(path).map(|cookies| (COOKIE, cookies)));
+    for line in lines.lines() {
+        let _invalid = line.parse::<Statuses>();
+        if let Ok(sticky) = line.parse::<Sticky>() {
+            sticky.read("web", &headers, Origin { node: "", peer: None });
+            assert_eq!(sticky.to_string().parse(), Ok(sticky));
+        }
+    }
+    let profile = lines.lines().filter_map(|line| line.parse().ok()).fold(Profile::new(), Profile::route);
+    let Ok(table) = Table::new(profile) else { return };
+    let reach = |path: &str| {
+        let reach = table.reach(0, &Method::GET, path, &HeaderMap::new());
+        BTreeSet::from_iter(reach.others.into_iter().chain([reach.method]))
+    };
+    // Another spelling never hides a route.
+    if path.starts_with('/') {
+        for prefix in ["/.", "/a/.."] {
+            let disguised = reach(&format!("{prefix}{path}"));
+            assert!(path.contains("/.") || disguised.is_superset(&reach(path)), "{prefix}{path}");
+        }
+    }
+}
+
 /// Reads the body of an upgraded connection in pieces.
 fn websocket_position(bytes: &[u8], piece_bytes: usize) -> Position {
     let mut position = Position::default();
@@ -116,5 +152,6 @@ qmesh_test_support::fuzz_test! {
     "http_";
     http_headers: 128 << 10,
     http_message: 128 << 10,
+    http_routes: 8 << 20,
     http_url: 16 << 10,
 }

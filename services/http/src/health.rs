@@ -1,8 +1,8 @@
 //! Checks whether a server is ready for requests.
 
-use std::time::Duration;
+use std::{sync::Once, time::Duration};
 
-use http::{HeaderValue, Request, header::USER_AGENT, uri::PathAndQuery};
+use http::{HeaderMap, Request, header::LOCATION, uri::PathAndQuery};
 use parking_lot::Mutex;
 use qmesh::{Backoff, NodeRef, diagnostics::Warning};
 use tokio::{
@@ -12,7 +12,8 @@ use tokio::{
 
 use crate::{
     body::{Body, INLINE_BYTES_MAX},
-    upstream::{self, Upstream},
+    statuses::{Status, Statuses},
+    upstream::Upstream,
 };
 
 /// Timeout of a check. It is long, because a check queues behind requests. Callers avoid a hanging server sooner.
@@ -28,6 +29,10 @@ pub(crate) struct Health {
     pub(crate) upstream: Upstream,
     /// Without a path, a server is ready if it accepts connections.
     pub(crate) path: Option<PathAndQuery>,
+    pub(crate) headers: HeaderMap,
+    /// By default, 2xx and 3xx.
+    pub(crate) statuses: Option<Statuses>,
+    pub(crate) redirect_warning: Once,
     pub(crate) interval: Duration,
     /// Starts the next check at once.
     pub(crate) suspected: Notify,
@@ -55,7 +60,7 @@ impl Health {
             }
             sleep(backoff.next_delay(node.random())).await;
         }
-        tracing::info!(target: "qmesh::http", service = self.service, url = %self.upstream.url, "the server is ready");
+        tracing::info!(target: "qmesh::http", service = self.service, url = %self.upstream.dialer.url, "the server is ready");
     }
 
     /// The finding for `qmesh doctor`.
@@ -63,13 +68,13 @@ impl Health {
         let (why, Self { service, upstream, .. }) = (self.problem.lock().clone()?, self);
         Some(Warning {
             about: service.clone(),
-            what: format!("{service} gets no requests, because {} is not ready: {why}", upstream.url),
+            what: format!("{service} gets no requests, because {} is not ready: {why}", upstream.dialer.url),
             advice: "read the server's log, and check its address and its health path".to_owned(),
         })
     }
 
     fn report(&self, why: &str) {
-        let (service, url) = (&self.service, &self.upstream.url);
+        let (service, url) = (&self.service, &self.upstream.dialer.url);
         tracing::warn!(target: "qmesh::http", service, %url, why, "the server is not ready, and gets no requests");
     }
 
@@ -83,19 +88,35 @@ impl Health {
 
     async fn probe(&self) -> Result<(), String> {
         let Some(path) = &self.path else {
-            return upstream::connect(self.upstream.url.clone())
-                .await
-                .map(drop)
-                .map_err(|error| error.to_string());
+            return self.upstream.dialer.connect().await.map(drop).map_err(|error| error.to_string());
         };
-        let mut request = Request::new(Body::empty());
-        *request.uri_mut() = path.clone().into();
-        request.headers_mut().insert(USER_AGENT, HeaderValue::from_static("qmesh-health"));
+        let request = own_request(path.clone(), &self.headers);
         let (head, body) =
             self.upstream.send(request).await.map_err(|why| why.detail().to_owned())?.into_parts();
         // Servers log an error for a response that is not read.
         let _unused = body.start(INLINE_BYTES_MAX, RECHECK.max()).await;
-        let is_ready = head.status.is_success() || head.status.is_redirection();
+        let is_redirected_to_tls =
+            head.headers.get(LOCATION).is_some_and(|it| it.as_bytes().starts_with(b"https:"));
+        if is_redirected_to_tls && self.statuses.is_none() {
+            self.redirect_warning.call_once(|| {
+                tracing::warn!(
+                    target: "qmesh::http", service = self.service,
+                    "the health check is redirected to HTTPS, which counts as ready whatever the server's health; \
+                     add --health-header 'X-Forwarded-Proto: https' --health-status 200"
+                );
+            });
+        }
+        let is_ready = match &self.statuses {
+            Some(statuses) => statuses.contains(Status { http: head.status, grpc: None }),
+            None => head.status.is_success() || head.status.is_redirection(),
+        };
         if is_ready { Ok(()) } else { Err(format!("{} answers {}", path.path(), head.status)) }
     }
+}
+
+/// A GET that the node makes for itself.
+pub(crate) fn own_request(path: PathAndQuery, headers: &HeaderMap) -> Request<Body> {
+    let mut request = Request::new(Body::empty());
+    (*request.uri_mut(), *request.headers_mut()) = (path.into(), headers.clone());
+    request
 }

@@ -22,15 +22,19 @@
 //! |---|---|
 //! | Serve another process's port | [`Exposure`] |
 //! | Serve an axum `Router`, or any `tower::Service`, without a port | [`server`] |
+//! | Name routes, choose failing statuses, keep sessions at one instance | [`Profile`] |
 //! | Call from Rust | [`Client`] |
 //! | Let other programs call | [`Proxy`] |
+//! | Log each request | [`AccessLog`] |
 //! | Forward from a hyper server of your own | [`Connection`] |
 
+mod access_log;
 mod body;
 mod channels;
 mod client;
 mod connection;
 mod contract;
+mod dialer;
 mod ending;
 mod exchange;
 mod executor;
@@ -39,15 +43,21 @@ mod framing;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod grpc;
 mod headers;
 mod health;
 mod http1;
 mod metrics;
+mod other_hosts;
 mod problem;
+mod profile;
 mod proxy;
 mod router;
+mod routes;
 mod service;
 mod sites;
+mod statuses;
+mod sticky;
 mod telemetry;
 mod upgrade;
 mod upstream;
@@ -55,16 +65,21 @@ mod url;
 mod websocket;
 mod wire;
 
+pub use access_log::{AccessEntry, AccessLog};
 pub use body::Body;
-pub use client::Client;
+pub use client::{Client, MeshMethods};
 pub use connection::Connection;
 pub use contract::{is_http_service, method_name, method_overrides};
 pub use exposure::{Exposure, ExposureError};
+pub use grpc::is_grpc;
 pub use headers::{HEADERS_MAX, is_forwarding_header};
 pub use http;
 pub use http1::ClientStream;
-pub use problem::problem;
+pub use problem::{grpc_problem, problem};
+pub use profile::{Profile, ProfileError, Route};
 pub use proxy::Proxy;
-pub use router::server;
+pub use router::{server, server_with};
 pub use service::{HttpServer, HttpService};
+pub use statuses::{ParseStatusesError, Statuses};
+pub use sticky::{ParseStickyError, Sticky};
 pub use url::{ParseUrlError, ServerUrl};

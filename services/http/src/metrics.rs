@@ -1,4 +1,4 @@
-//! Counts requests by service, method and status.
+//! Counts requests by service, method, route and status.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,8 +9,6 @@ use qmesh::{
     metrics::{Metric, MetricKind, Reading},
 };
 
-use crate::contract::VERBS;
-
 /// The counters of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
@@ -20,9 +18,10 @@ pub(crate) struct Metrics {
 
 /// Counts by service.
 #[derive(Debug, Default)]
-pub(crate) struct Counters(Mutex<BTreeMap<String, ByVerbAndStatus>>);
+pub(crate) struct Counters(Mutex<BTreeMap<String, ByMethodAndStatus>>);
 
-type ByVerbAndStatus = BTreeMap<(usize, StatusCode), u64>;
+/// A method is a verb, or a verb and a route.
+type ByMethodAndStatus = BTreeMap<(Arc<str>, StatusCode), u64>;
 
 impl Metrics {
     pub(crate) fn of(node: &NodeRef) -> Arc<Self> {
@@ -54,7 +53,7 @@ impl Counters {
     pub(crate) fn count(
         &self,
         service: &str,
-        verb: usize,
+        method: &Arc<str>,
         status: StatusCode,
         exists: impl FnOnce() -> bool,
     ) {
@@ -63,16 +62,19 @@ impl Counters {
             Some(counts) => counts,
             None => services.entry(if exists() { service } else { "_OTHER" }.to_owned()).or_default(),
         };
-        *counts.entry((verb, status)).or_default() += 1;
+        *counts.entry((Arc::clone(method), status)).or_default() += 1;
     }
 
     fn readings(&self) -> Vec<Reading> {
         let mut readings = Vec::new();
         for (service, counts) in &*self.0.lock() {
-            readings.extend(counts.iter().map(|((verb, status), count)| {
-                Reading::labelled(*count, "qmesh.service", service)
-                    .and("http.request.method", VERBS[*verb].replace("other", "_other").to_uppercase())
-                    .and("http.response.status_code", status.as_str())
+            readings.extend(counts.iter().map(|((method, status), count)| {
+                let (verb, route) =
+                    method.split_once(':').map_or((&**method, None), |(it, route)| (it, Some(route)));
+                let reading = Reading::labelled(*count, "qmesh.service", service)
+                    .and("http.request.method", verb.replace("other", "_other").to_uppercase())
+                    .and("http.response.status_code", status.as_str());
+                route.into_iter().fold(reading, |reading, route| reading.and("qmesh.route", route))
             }));
         }
         readings

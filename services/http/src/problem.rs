@@ -1,13 +1,14 @@
 //! The response for a failure of the mesh.
 
 use http::{
-    HeaderValue, Response, StatusCode,
+    HeaderName, HeaderValue, Response, StatusCode,
     header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, RETRY_AFTER},
 };
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use qmesh::{Failure, Outcome, Reason};
-use qmesh_ingress::failures::{outcome_name, reason_name};
+use qmesh_ingress::failures::{code_of, outcome_name, reason_name};
 
-use crate::body::Body;
+use crate::{body::Body, grpc};
 
 /// Renders a failure as problem details (RFC 9457).
 ///
@@ -38,6 +39,20 @@ pub fn problem(failure: &Failure) -> Response<Body> {
         // The end of a malformed request is uncertain.
         headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
+    response
+}
+
+/// Renders a failure for a gRPC client, which would take 502 and 504 for `UNAVAILABLE`, and retry a request that may
+/// have run.
+#[must_use]
+pub fn grpc_problem(failure: &Failure) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    let (headers, text) = (response.headers_mut(), failure.to_string().replace('%', "%25"));
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert("qmesh-outcome", HeaderValue::from_static(outcome_name(failure.outcome())));
+    headers.insert(grpc::STATUS, code_of(failure).number().into());
+    let message = utf8_percent_encode(&text, CONTROLS).to_string();
+    headers.extend(HeaderValue::try_from(message).map(|it| (HeaderName::from_static("grpc-message"), it)));
     response
 }
 

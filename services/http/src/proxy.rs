@@ -5,7 +5,7 @@ use std::{
     convert::Infallible,
     future::pending,
     io,
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     pin::{Pin, pin},
     sync::{
         Arc,
@@ -43,13 +43,17 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    access_log::{AccessEntry, AccessLog},
     body::{Body, NextFrame},
     client::Client,
-    connection::Connection,
+    connection::{Connection, Target},
+    dialer::Duplex,
     executor::InGroup,
+    grpc::is_grpc,
     headers::HEADERS_MAX,
     http1::Reset,
-    problem::{not_sent, problem},
+    other_hosts::OtherHosts,
+    problem::{grpc_problem, not_sent, problem},
     sites::{self, Sites},
 };
 
@@ -81,7 +85,11 @@ pub struct Proxy {
     by_host: Arc<Mutex<BTreeMap<String, Client>>>,
     sites: Arc<Sites>,
     gate: Arc<Gate>,
+    other_hosts: Option<Arc<OtherHosts>>,
+    log: Arc<AccessLog>,
+    /// These two describe the connection that this clone serves.
     is_default_port: bool,
+    peer: Option<IpAddr>,
     closing: CancellationToken,
 }
 
@@ -97,6 +105,7 @@ struct Activity {
 struct OpenBody {
     body: Body,
     request: OpenRequest,
+    entry: Option<AccessEntry>,
 }
 
 impl Proxy {
@@ -109,7 +118,8 @@ impl Proxy {
         let default = Limit::ForwardConnections.default_max().min(fitting);
         let connections = node.limiter(Limit::ForwardConnections).with_default(default);
         let gate = Gate::new(&node, Slots::new(connections), node.limiter(Limit::ForwardRequests));
-        Self { node, gate, client: None, by_host, sites, is_default_port: false, closing }
+        let (log, (client, other_hosts, peer)) = (AccessLog::of(&node), Default::default());
+        Self { node, gate, client, by_host, sites, other_hosts, log, is_default_port: false, peer, closing }
     }
 
     /// Returns a proxy that sends every request to `service`. It [closes](Self::close) with this one.
@@ -125,6 +135,12 @@ impl Proxy {
     pub fn allow_host(mut self, name: impl Into<String>) -> Self {
         Arc::make_mut(&mut self.sites).0.push(name.into());
         self
+    }
+
+    /// Lets clients on loopback reach hosts outside `.mesh` through the proxy, which connects to them directly.
+    #[must_use]
+    pub fn pass_through(self) -> Self {
+        Self { other_hosts: Some(Arc::new(OtherHosts::new(self.node.clone()))), ..self }
     }
 
     /// Opens a port until the proxy is closed or its node drains, and returns its address.
@@ -166,7 +182,8 @@ impl Proxy {
         let _gone = stream.set_nodelay(true);
         let is_default_port = stream.local_addr().is_ok_and(|local| local.port() == 80);
         let reset = Reset::By(|stream: &TcpStream| drop(stream.set_zero_linger()));
-        Box::pin(Self { is_default_port, ..self.clone() }.run(received, stream, reset))
+        let peer = stream.peer_addr().ok().map(|peer| peer.ip().to_canonical());
+        Box::pin(Self { is_default_port, peer, ..self.clone() }.run(received, stream, reset))
     }
 
     /// Like [`serve_tcp`](Self::serve_tcp), for any stream. That has no reset to report a cut body with, so an
@@ -199,9 +216,9 @@ impl Proxy {
         let Ok(memory) = account.reserve(CONNECTION_BYTES) else {
             return;
         };
-        let ((connection, mut stream), drain) =
+        let ((mut connection, mut stream), drain) =
             (Connection::with_reset(stream, reset), self.node.hold_drain());
-        stream.early = early;
+        (stream.early, connection.peer) = (early, self.peer);
         stream.account = Some(Budget::of(&self.node).account("http readers"));
         let ticket = self.gate.enter();
         let hurry = self.closing.child_token();
@@ -210,7 +227,7 @@ impl Proxy {
         let (shared, activity) = (Arc::new((self.clone(), connection)), Arc::<Activity>::default());
         let seen = Arc::clone(&activity);
         let for_requests = Arc::clone(&ticket);
-        let service = service_fn(move |request: Request<Incoming>| {
+        let service = service_fn(move |mut request: Request<Incoming>| {
             seen.was_used.store(true, Relaxed);
             let is_http2 = request.version() == Version::HTTP_2;
             seen.is_http2.store(is_http2, Relaxed);
@@ -221,11 +238,17 @@ impl Proxy {
                 request.method().as_str(),
                 request.headers().keys().map(HeaderName::as_str),
             );
+            let entry = shared.0.log.begin(&shared.0.node, &request, shared.0.peer);
+            if let Some(entry) = &entry {
+                request.extensions_mut().insert(entry.clone());
+            }
+            let render = if is_grpc(request.headers()) { grpc_problem } else { problem };
             async move {
                 let response = open.responding(pin!(shared.0.respond(&shared.1, &ticket, request))).await;
-                let response = response.unwrap_or_else(|failure| problem(&failure));
+                let response = response.unwrap_or_else(|failure| render(&failure));
+                entry.iter().for_each(|entry| entry.set_response(response.status(), response.headers()));
                 open.begin_body(response.headers().contains_key(CONTENT_LENGTH));
-                Ok::<_, Infallible>(response.map(|body| OpenBody { body, request: open }))
+                Ok::<_, Infallible>(response.map(|body| OpenBody { body, request: open, entry }))
             }
         });
         let builder = builder(&self.node, &self.gate);
@@ -257,6 +280,13 @@ impl Proxy {
         if !ticket.has_room() {
             Box::pin(ticket.admit()).await?;
         }
+        if let Some(hosts) = self.other_hosts.as_deref().filter(|_| self.is_for_other_host(&request)) {
+            connection.check(&request)?;
+            return match *request.method() {
+                Method::CONNECT => Box::pin(hosts.tunnel(request)).await,
+                _ => Box::pin(connection.forward_to(Target::OtherHost(hosts), request, pending())).await,
+            };
+        }
         let client = match &self.client {
             Some(client) => client.clone(),
             None if request.method() == Method::CONNECT => return self.connect(connection, request),
@@ -265,6 +295,15 @@ impl Proxy {
         connection.check(&request)?;
         self.sites.check(&request, self.is_default_port)?;
         connection.forward(&client, request, pending()).await
+    }
+
+    /// Only a client that uses the port as its proxy names the host in an HTTP/1 target. A web page cannot.
+    fn is_for_other_host<B>(&self, request: &Request<B>) -> bool {
+        self.client.is_none()
+            && self.peer.is_some_and(|peer| peer.is_loopback())
+            && request.version() < Version::HTTP_2
+            && request.uri().authority().is_some()
+            && service_name(request).is_err()
     }
 
     /// Serves HTTP within a `CONNECT`, by which browsers open WebSockets, and some clients everything.
@@ -314,7 +353,11 @@ impl http_body::Body for OpenBody {
         let polled = self.body.poll_next(cx);
         match &polled {
             Poll::Pending => self.request.note_pending(cx),
-            Poll::Ready(Some(Ok(frame))) => self.request.note_data(frame.data_ref().map_or(0, Bytes::len)),
+            Poll::Ready(Some(Ok(frame))) => {
+                let bytes = frame.data_ref().map_or(0, Bytes::len);
+                self.request.note_data(bytes);
+                self.entry.iter().for_each(|entry| entry.add_bytes(bytes));
+            }
             Poll::Ready(_) => {}
         }
         polled
@@ -346,10 +389,6 @@ impl Activity {
     }
 }
 
-trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for S {}
-
 fn service_name<B>(request: &Request<B>) -> Result<&str, Failure> {
     let (host, _) = sites::split(sites::authority(request));
     let name =
@@ -357,7 +396,9 @@ fn service_name<B>(request: &Request<B>) -> Result<&str, Failure> {
     name.ok_or_else(|| {
         not_sent(
             Reason::Refused,
-            format!("this proxy serves only http://NAME.mesh; add `{host}` to no_proxy"),
+            format!(
+                "this proxy serves only http://NAME.mesh; add `{host}` to no_proxy, or use --pass-through"
+            ),
         )
     })
 }

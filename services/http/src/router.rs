@@ -12,6 +12,9 @@ use tower::{BoxError, Service, ServiceExt as _, util::BoxCloneSyncService};
 
 use crate::{
     body::Body,
+    exposure::ExposureError,
+    profile::Profile,
+    routes::Table,
     service::{Backend, HttpServer, HttpService},
 };
 
@@ -42,18 +45,44 @@ where
     S: Clone + Send + Sync + 'static,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    let service =
-        service.map_response(|it| it.map(|body| Body::new(body, Reason::ConnectionLost))).map_err(failed);
-    HttpService::server(
-        name,
-        Arc::new(Router {
-            service: BoxCloneSyncService::new(service),
-            row: format!("service/{name}/handlers"),
-        }),
-    )
+    HttpService::server(name, Table::plain(), Router::new(name, service))
+}
+
+/// Like [`server`], with routes, chosen statuses or sticky sessions.
+///
+/// # Errors
+/// The name or a route is invalid.
+pub fn server_with<S, B>(name: &str, service: S, profile: Profile) -> Result<HttpServer, ExposureError>
+where
+    S: Service<
+            Request<Body>,
+            Response = Response<B>,
+            Error: Into<BoxError> + 'static,
+            Future: Send + 'static,
+        >,
+    S: Clone + Send + Sync + 'static,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    Ok(HttpService::server(name, Table::new(profile)?, Router::new(name, service))?)
 }
 
 impl Router {
+    fn new<S, B>(name: &str, service: S) -> Arc<Self>
+    where
+        S: Service<
+                Request<Body>,
+                Response = Response<B>,
+                Error: Into<BoxError> + 'static,
+                Future: Send + 'static,
+            >,
+        S: Clone + Send + Sync + 'static,
+        B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let service =
+            service.map_response(|it| it.map(|body| Body::new(body, Reason::ConnectionLost))).map_err(failed);
+        Arc::new(Self { service: BoxCloneSyncService::new(service), row: format!("service/{name}/handlers") })
+    }
+
     /// Only a hyper connection can give a handler an upgrade, so this runs one in memory.
     async fn upgrade(&self, node: &NodeRef, request: Request<Body>) -> hyper::Result<Response<Body>> {
         let ((near, far), service) = (tokio::io::duplex(PIPE_BYTES), self.service.clone());

@@ -2,13 +2,17 @@
 
 use std::{fmt, sync::Arc};
 
-use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header::ACCEPT};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode,
+    header::{ACCEPT, RETRY_AFTER},
+};
 use qmesh::{
     Code, Codec, Context, Decision, Failure, NodeRef, Outcome, Reason, Server,
     policy::VERSION_KEY,
     raw::{
-        AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawContract, RawError, RawServer,
+        AnswerMetadata, Assessment, OwnError, RawAnswer, RawBody, RawCall, RawContract, RawError, RawServer,
         RawServerError, RawService,
     },
     trace::TraceParent,
@@ -16,22 +20,39 @@ use qmesh::{
 use qmesh_ingress::{budget::Budget, headers::TIMEOUT};
 
 use crate::{
+    access_log::{AccessEntry, AccessLog},
     body::{Body, INLINE_BYTES_MAX, INLINE_WAIT_MAX, Start},
     channels::Slot,
-    contract,
+    contract::{self, VERBS},
     ending::Ending,
+    grpc,
     headers::{self, EVENT_STREAM},
     metrics::Metrics,
-    problem::status_of,
+    problem::{problem, status_of},
+    routes::{MeshMethod, Reach, Table, directory},
+    statuses::{Status, Statuses},
     telemetry::RequestLine,
-    upgrade, wire,
+    upgrade,
+    wire::{self, Cleared, Line},
 };
 
 /// An HTTP service, for a node to [serve](qmesh::NodeBuilder::serve).
 pub type HttpServer = Server<RawContract, HttpService>;
 
 /// The state of an [`HttpServer`].
-pub struct HttpService(Arc<dyn Backend>);
+pub struct HttpService {
+    backend: Arc<dyn Backend>,
+    table: Arc<Table>,
+    /// Set when the service starts.
+    telemetry: Option<(Arc<Metrics>, Arc<AccessLog>)>,
+}
+
+/// An encoded response.
+struct Answer {
+    value: Bytes,
+    status: Status,
+    has_retry_after: bool,
+}
 
 /// What responds to the requests of a service.
 pub(crate) trait Backend: Send + Sync + 'static {
@@ -47,47 +68,84 @@ pub(crate) trait Backend: Send + Sync + 'static {
 }
 
 impl HttpService {
-    pub(crate) fn server(name: &str, backend: Arc<dyn Backend>) -> Result<HttpServer, RawServerError> {
-        let server = RawServer::new(contract::description(name), &[Codec::Protobuf], move || {
-            Self(Arc::clone(&backend))
-        })?;
-        Ok(server.started(Self::start))
+    pub(crate) fn server(
+        name: &str,
+        table: Table,
+        backend: Arc<dyn Backend>,
+    ) -> Result<HttpServer, RawServerError> {
+        let methods = table.methods.iter().map(|it| (&*it.name, it.patterns.join(", "), it.is_idempotent));
+        let (description, companion) =
+            (contract::description(name, methods), directory::companion(name, &table.profile));
+        let table = Arc::new(table);
+        let routes = Arc::clone(&table);
+        let new = move || Self { backend: Arc::clone(&backend), table: Arc::clone(&table), telemetry: None };
+        let mut server = RawServer::new(description, &[Codec::Protobuf], new)?.started(Self::start);
+        if routes.has_routes() {
+            server = server.submethods(move |called, request| match Line::of(request) {
+                Some(line) if called < VERBS.len() => routes.select(called, &line.method, line.path()),
+                _ => called,
+            });
+        }
+        Ok(companion?.into_iter().fold(server, HttpServer::companion))
     }
 
     fn start(&mut self, cx: &Context) -> std::future::Ready<()> {
-        Arc::clone(&self.0).start(cx);
+        self.telemetry = Some((Metrics::of(&cx.node_ref()), AccessLog::of(&cx.node_ref())));
+        Arc::clone(&self.backend).start(cx);
         std::future::ready(())
     }
 
-    /// Returns the response's status and its encoding.
-    async fn exchange(&self, cx: &Context, call: RawCall) -> Result<(StatusCode, bytes::Bytes), Failure> {
-        let node = cx.node_ref();
-        // Use a separate account, because a gateway on this node charges the caller's for the same bodies.
-        let account = || Budget::of(&node).account(("http", cx.original_caller().name()));
-        let rest = call.attachment(cx).map(|items| wire::receive(items, &node, account())).transpose()?;
-        let request = wire::decode_request(call.arguments.clone(), rest)
-            .filter(|it| {
-                contract::called_verb(it.method(), it.headers()) == call.method
-                    && it.method() != Method::CONNECT
-            })
-            .ok_or_else(|| {
-                Failure::new(Outcome::NotExecuted, Reason::BadArguments, "the request is malformed")
-            })?;
-        let line = RequestLine(request.method().clone(), request.uri().clone());
-        line.trace_request(cx);
-        let own = (contract::verb(request.method()) != call.method)
-            .then(|| contract::method_name(request.method()));
-        if let Some(denied) = contract::method_overrides(request.headers())
-            .chain(own)
-            .find(|it| cx.decide(it) == Decision::Deny)
-        {
-            cx.report_refusal(cx.service(), denied);
+    /// Checks that the request belongs to the method that was admitted, and applies the rules of the others that it may
+    /// reach.
+    fn admit(&self, cx: &Context, called: usize, request: &mut Request<Body>) -> Result<(), Failure> {
+        let (verb, methods) =
+            (contract::called_verb(request.method(), request.headers()), &self.table.methods);
+        let Reach { method, others } =
+            self.table.reach(verb, request.method(), request.uri().path(), request.headers());
+        if method != called || request.method() == Method::CONNECT {
+            return Err(malformed());
+        }
+        if let Some(Cleared(cleared)) = request.extensions_mut().remove() {
+            let is_cleared = |number: &usize| cleared.split(' ').any(|name| name == &*methods[*number].name);
+            if !others.iter().chain([&method]).all(is_cleared) {
+                let why = "the gateway has not yet learned this instance's routes";
+                return Err(Failure::new(Outcome::NotExecuted, Reason::Unavailable, why));
+            }
+        }
+        let others = || others.iter().map(|number| &methods[*number]);
+        if let Some(MeshMethod { name, .. }) = others().find(|it| cx.decide(&it.name) == Decision::Deny) {
+            cx.report_refusal(cx.service(), name);
             let why = format!(
-                "a header overrides the method, and the caller may not call {}/{denied}",
+                "a header or the spelling of the path may lead the request to {}/{name}, which the caller may not call",
                 cx.service()
             );
             return Err(Failure::new(Outcome::NotExecuted, Reason::Refused, why));
         }
+        others().filter(|it| it.route().is_some()).try_for_each(|it| cx.count_call(cx.service(), &it.name, 0))
+    }
+
+    /// Sets the `entry` once the request is decoded.
+    async fn exchange(
+        &self,
+        cx: &Context,
+        call: &mut RawCall,
+        entry: &mut Option<AccessEntry>,
+    ) -> Result<Answer, Failure> {
+        let (node, method) = (cx.node_ref(), &self.table.methods[call.method]);
+        // Use a separate account, because a gateway on this node charges the caller's for the same bodies.
+        let account = || Budget::of(&node).account(("http", cx.original_caller().name()));
+        let rest =
+            call.attachment(cx).map(|items| wire::receive(items, None, &node, account())).transpose()?;
+        let mut request = wire::decode_request(call.arguments.clone(), rest).ok_or_else(malformed)?;
+        *entry =
+            self.telemetry.as_ref().and_then(|(_, log)| log.begin(&node, &request, None)).inspect(|entry| {
+                entry.set_service(cx.service());
+                entry.set_route(method.route());
+                entry.set_caller(cx.original_caller());
+            });
+        let line = RequestLine(request.method().clone(), request.uri().clone());
+        line.trace_request(cx);
+        self.admit(cx, call.method, &mut request)?;
         let (is_upgrade, is_streamed) =
             (headers::asks_for_upgrade(request.headers()), request.body().is_streamed());
         let is_stream =
@@ -102,7 +160,7 @@ impl HttpService {
         let ending = Ending::of(&node, &head.method, &mut body);
         let mut response = tokio::select! {
             biased;
-            response = self.0.respond(&node, Request::from_parts(head, body)) => response?,
+            response = self.backend.respond(&node, Request::from_parts(head, body)) => response?,
             failure = ending.unanswered() => return Err(failure),
             never = slot.detect_long_poll() => match never {},
         };
@@ -123,12 +181,41 @@ impl HttpService {
         } else {
             body.start(INLINE_BYTES_MAX, INLINE_WAIT_MAX).await?
         };
+        if let Some(entry) = entry {
+            entry.set_response(head.status, &head.headers);
+            entry.add_bytes(start.data.len());
+        }
         if let Some(rest) = start.rest.take() {
+            let rest =
+                observe(rest, entry.clone(), grpc::is_grpc(&head.headers).then(|| method.fail_on.clone()));
             call.attach(cx, wire::send(slot.held_by(rest), &node, account())).map_err(bad_response)?;
         }
-        line.trace_response(cx, head.status);
-        Ok((head.status, wire::encode_response(&head, &start)))
+        let status = Status::of(head.status, &head.headers, start.trailers.as_ref());
+        line.trace_response(cx, status, error_code(method, status).is_some());
+        let has_retry_after = head.headers.contains_key(RETRY_AFTER);
+        Ok(Answer { value: wire::encode_response(&head, &start), status, has_retry_after })
     }
+}
+
+/// Counts a streamed body for the access log. With gRPC's failing statuses, adds to the trailers how the stream counts.
+fn observe(body: Body, entry: Option<AccessEntry>, grpc_failures: Option<Statuses>) -> Body {
+    if entry.is_none() && grpc_failures.is_none() {
+        return body;
+    }
+    let frames = body.frames().inspect_ok(move |frame| {
+        entry.iter().zip(frame.data_ref()).for_each(|(entry, data)| entry.add_bytes(data.len()));
+    });
+    Body::of(frames.map(move |frame| {
+        let mut frame = frame?;
+        if let Some((trailers, fail_on)) = frame.trailers_mut().zip(grpc_failures.as_ref())
+            && let Some(code) = grpc::error_in(trailers)
+        {
+            let status = Status { http: StatusCode::OK, grpc: Some(code) };
+            let counts_as = if fail_on.contains(status) { status.fault() } else { Code::Aborted };
+            trailers.insert(grpc::COUNTS_AS, counts_as.number().into());
+        }
+        Ok(frame)
+    }))
 }
 
 /// Adds the caller, the trace context and the options. A streamed request has no fixed deadline.
@@ -158,39 +245,47 @@ fn bad_response(what: impl fmt::Display) -> Failure {
     Failure::new(Outcome::Unknown, Reason::BadReply, format!("the response cannot be passed on: {what}"))
 }
 
-/// The code of a status that fails its call. 501 and 505 are about the request, so they do not count against the
-/// instance.
-const fn error_code(status: StatusCode) -> Option<Code> {
-    match status.as_u16() {
-        501 | 505 => Some(Code::Unimplemented),
-        502..=504 => Some(Code::Unavailable),
-        500 | 506..600 => Some(Code::Internal),
-        _ => None,
+fn malformed() -> Failure {
+    Failure::new(Outcome::NotExecuted, Reason::BadArguments, "the request is malformed")
+}
+
+/// The code of a status that fails its call. By default, 501 and 505 do not count against the instance.
+fn error_code(method: &MeshMethod, status: Status) -> Option<Code> {
+    if method.fail_on.contains(status) {
+        Some(status.fault())
+    } else {
+        matches!(status.http.as_u16(), 501 | 505).then_some(Code::Unimplemented)
     }
 }
 
 // === impl HttpService ===
 
 impl RawService for HttpService {
-    fn route(&self, _verb: usize, request: &bytes::Bytes) -> u64 {
+    fn route(&self, _verb: usize, request: &Bytes) -> u64 {
         wire::route(request.clone())
     }
 
-    async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
-        let verb = call.method;
-        let exchanged = self.exchange(cx, call).await;
-        let status = exchanged.as_ref().map_or_else(status_of, |(status, _)| *status);
-        Metrics::of(&cx.node_ref()).server.count(cx.service(), verb, status, || true);
-        let (_, value) = exchanged?;
-        match error_code(status) {
+    async fn call(&self, cx: &Context, mut call: RawCall) -> Result<RawAnswer, RawError> {
+        let (method, mut entry) = (&self.table.methods[call.method], None);
+        let exchanged = self.exchange(cx, &mut call, &mut entry).await;
+        let http_status = exchanged.as_ref().map_or_else(status_of, |answer| answer.status.http);
+        if let Some((metrics, _)) = &self.telemetry {
+            metrics.server.count(cx.service(), &method.name, http_status, || true);
+        }
+        if let Some((entry, failure)) = entry.as_ref().zip(exchanged.as_ref().err()) {
+            entry.set_response(http_status, problem(failure).headers());
+        }
+        let Answer { value, status, has_retry_after } = exchanged?;
+        let code = error_code(method, status);
+        let is_retried = method.is_idempotent && !has_retry_after && method.retry_on.contains(status);
+        if status.is_error() || is_retried || code.is_some() {
+            call.assess(cx, Assessment { is_error: status.is_error(), is_retried }).map_err(bad_response)?;
+        }
+        match code {
             None => Ok(RawBody::Value(value).into()),
-            code => Err(OwnError {
-                value,
-                text: format!("HTTP {status}"),
-                code,
-                metadata: AnswerMetadata::default(),
+            code => {
+                Err(OwnError { value, text: status.text(), code, metadata: AnswerMetadata::default() }.into())
             }
-            .into()),
         }
     }
 }

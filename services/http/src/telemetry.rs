@@ -3,6 +3,8 @@
 use http::{Method, StatusCode, Uri};
 use qmesh::{Context, raw::CallSummary};
 
+use crate::statuses::Status;
+
 const METHOD: &str = "http.request.method";
 const PATH: &str = "url.path";
 const STATUS: &str = "http.response.status_code";
@@ -20,10 +22,12 @@ impl RequestLine {
     }
 
     /// Adds the response to that span.
-    pub(crate) fn trace_response(&self, cx: &Context, status: StatusCode) {
-        cx.trace_attribute(STATUS, i64::from(status.as_u16()));
-        if status.is_server_error() {
-            cx.trace_error(status.as_str(), &self.text(Some(status)));
+    pub(crate) fn trace_response(&self, cx: &Context, status: Status, has_failed: bool) {
+        cx.trace_attribute(STATUS, i64::from(status.http.as_u16()));
+        match status.grpc {
+            _ if !has_failed => {}
+            Some(code) => cx.trace_error(code.name(), &format!("{}: {code}", self.text(None))),
+            None => cx.trace_error(status.http.as_str(), &self.text(Some(status.http))),
         }
     }
 
@@ -51,6 +55,6 @@ impl RequestLine {
     }
 }
 
-fn cut(text: &str) -> &str {
+pub(crate) fn cut(text: &str) -> &str {
     text.get(..text.floor_char_boundary(SHOWN_BYTES_MAX)).unwrap_or(text)
 }

@@ -16,19 +16,18 @@ use hyper_util::{
 };
 use parking_lot::Mutex;
 use qmesh::{Failure, Outcome, Reason, server::TaskGroup};
-use tokio::{net::TcpStream, sync::Notify, time::timeout};
+use tokio::{sync::Notify, time::timeout};
 use tower::{service_fn, util::BoxCloneSyncService};
 
 use crate::{
     body::{Body, cause},
+    dialer::{Dialer, Duplex},
     executor::InGroup,
     headers::{self, HEAD_BYTES_MAX, HEADERS_MAX},
-    url::ServerUrl,
+    url::{ServerUrl, Transport},
     wire::{Interim, is_interim},
 };
 
-/// Timeout for connecting to the server. After it, the request is *not executed*.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// Idle time after which a connection is closed. Servers close theirs after 2 s or more, and a request that
 /// crosses such a close has an unknown outcome.
 const POOL_IDLE_MAX: Duration = Duration::from_millis(900);
@@ -44,11 +43,11 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// beyond the server's limit, even behind endless streams.
 const REQUESTS_PER_CONNECTION: usize = 100;
 
-type Pool = Client<BoxCloneSyncService<Uri, TokioIo<TcpStream>, std::io::Error>, Body>;
+type Pool = Client<BoxCloneSyncService<Uri, TokioIo<Box<dyn Duplex>>, std::io::Error>, Body>;
 
 /// The connections to one server.
 pub(crate) struct Upstream {
-    pub(crate) url: ServerUrl,
+    pub(crate) dialer: Dialer,
     /// The connections, and the helper tasks of their pools.
     pub(crate) tasks: TaskGroup,
     http1: Arc<Pool>,
@@ -65,12 +64,12 @@ struct Hints {
 }
 
 impl Upstream {
-    pub(crate) fn new(url: ServerUrl) -> Self {
-        let server = url.clone();
+    pub(crate) fn new(dialer: Dialer, tasks: TaskGroup) -> Self {
+        let shared = Arc::new(dialer.clone());
         let connector = BoxCloneSyncService::new(service_fn(move |_any_host| {
-            connect(server.clone()).map(|stream| stream.map(TokioIo::new))
+            let dialer = Arc::clone(&shared);
+            async move { dialer.connect().await.map(TokioIo::new) }
         }));
-        let tasks = TaskGroup::default();
         let mut builder = Client::builder(InGroup(tasks.clone()));
         builder
             .timer(TokioTimer::new())
@@ -86,7 +85,7 @@ impl Upstream {
         let http1 = Arc::new(builder.build(connector.clone()));
         builder.http2_only(true);
         let new_http2 = Box::new(move || builder.build(connector.clone()));
-        Self { url, tasks, http1, http2: Mutex::default(), new_http2 }
+        Self { dialer, tasks, http1, http2: Mutex::default(), new_http2 }
     }
 
     fn http2_with_room(&self) -> Arc<Pool> {
@@ -101,8 +100,9 @@ impl Upstream {
 
     /// Sends a request whose URI is a path. It is *not executed* if no connection could be opened.
     pub(crate) async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, Failure> {
-        let (mut authority, hints) = (self.url.authority.clone(), Arc::<Hints>::default());
-        let pool = if self.url.is_http2 && !request.headers().contains_key(UPGRADE) {
+        let url = &self.dialer.url;
+        let (mut authority, hints) = (url.authority.clone(), Arc::<Hints>::default());
+        let pool = if url.is_http2 && !request.headers().contains_key(UPGRADE) {
             let host =
                 request.headers_mut().remove(HOST).and_then(|it| Authority::try_from(it.as_bytes()).ok());
             authority = host.unwrap_or(authority);
@@ -114,9 +114,10 @@ impl Upstream {
             Arc::clone(&self.http1)
         };
         let mut uri = std::mem::take(request.uri_mut()).into_parts();
-        (uri.scheme, uri.authority) = (Some(Scheme::HTTP), Some(authority));
+        let scheme = if url.transport == Transport::Tls { Scheme::HTTPS } else { Scheme::HTTP };
+        (uri.scheme, uri.authority) = (Some(scheme), Some(authority));
         *request.uri_mut() = Uri::from_parts(uri).expect("the URI has all its parts");
-        let mut response = pool.request(request).await.map_err(|error| failure(&error, &self.url))?;
+        let mut response = pool.request(request).await.map_err(|error| failure(&error, url))?;
         let interim = std::mem::take(&mut *hints.interim.lock());
         if !interim.0.is_empty() {
             response.extensions_mut().insert(interim);
@@ -129,12 +130,6 @@ impl Upstream {
         };
         Ok(response.map(|body| Body::received(body.map_err(holding), version, Reason::ConnectionLost)))
     }
-}
-
-pub(crate) async fn connect(url: ServerUrl) -> std::io::Result<TcpStream> {
-    let stream = timeout(CONNECT_MAX, TcpStream::connect((url.host(), url.port()))).await??;
-    stream.set_nodelay(true)?;
-    Ok(stream)
 }
 
 fn prepare_http1(request: &mut Request<Body>, hints: &Arc<Hints>) {
@@ -174,7 +169,7 @@ fn is_unprocessed(error: &h2::Error) -> bool {
 }
 
 fn failure(error: &Error, url: &ServerUrl) -> Failure {
-    let (why, protocol) = (cause(error), if url.is_http2 { "HTTP/2 (h2c://)" } else { "HTTP/1.1" });
+    let (why, protocol) = (cause(error), if url.is_http2 { "HTTP/2 (h2c:// or h2://)" } else { "HTTP/1.1" });
     if error.is_connect() {
         Failure::new(
             Outcome::NotExecuted,

@@ -11,12 +11,12 @@ use http::{
 use http_body::Frame;
 use hyper::ext::ReasonPhrase;
 use prost::Message as _;
-use qmesh::{Failure, NodeRef, Outcome, Reason, Receiver};
+use qmesh::{Failure, NodeRef, Outcome, Reason, Receiver, raw::StreamStatus};
 use qmesh_ingress::budget::{Account, backlog::Backlog};
 
 use crate::{
     body::{Body, Start},
-    contract, headers,
+    contract, grpc, headers,
 };
 
 /// Maximum size of a message, which bounds the memory for decoding it.
@@ -49,7 +49,23 @@ struct Message {
     /// The encoded interim responses.
     #[prost(bytes = "bytes", repeated, tag = "8")]
     interim: Vec<Bytes>,
+    /// See [`Cleared`].
+    #[prost(string, tag = "9")]
+    cleared: String,
 }
+
+/// The start of a request.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Line {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) method: Vec<u8>,
+    #[prost(string, tag = "2")]
+    target: String,
+}
+
+/// An extension of a request: the only methods that it may reach, with spaces between them.
+#[derive(Clone, Debug)]
+pub(crate) struct Cleared(pub(crate) String);
 
 /// An extension of a response: the interim responses that preceded it, such as 103.
 #[derive(Clone, Debug, Default)]
@@ -61,7 +77,8 @@ pub(crate) fn encode_request(head: &request::Parts, start: &Start) -> Bytes {
         None => head.uri.path().to_owned(),
     };
     let method = Bytes::copy_from_slice(head.method.as_str().as_bytes());
-    Message { method, target: target.into(), ..Message::new(&head.headers, start) }.into_bytes()
+    let cleared = head.extensions.get::<Cleared>().map(|it| it.0.clone()).unwrap_or_default();
+    Message { method, target: target.into(), cleared, ..Message::new(&head.headers, start) }.into_bytes()
 }
 
 pub(crate) fn encode_response(head: &response::Parts, start: &Start) -> Bytes {
@@ -102,6 +119,9 @@ pub(crate) fn decode_request(bytes: Bytes, rest: Option<Body>) -> Option<Request
     let target = Some(message.target).filter(|target| target.starts_with(b"/") || target == "*")?;
     *request.uri_mut() = PathAndQuery::from_maybe_shared(target).ok()?.into();
     *request.headers_mut() = headers;
+    if !message.cleared.is_empty() {
+        request.extensions_mut().insert(Cleared(message.cleared));
+    }
     Some(request)
 }
 
@@ -144,16 +164,31 @@ pub(crate) fn send(body: Body, node: &NodeRef, account: Account) -> Receiver<Byt
     ))
 }
 
-/// Decodes the items of [`send`].
-pub(crate) fn receive(items: Receiver<Bytes>, node: &NodeRef, account: Account) -> Result<Body, Failure> {
+/// Decodes the items of [`send`]. The trailers of a response may have an error for its `status`.
+pub(crate) fn receive(
+    items: Receiver<Bytes>,
+    status: Option<StreamStatus>,
+    node: &NodeRef,
+    account: Account,
+) -> Result<Body, Failure> {
     let mut is_last = false;
     Ok(Body::of(Backlog::download(items, node, account.lasting())?.try_filter_map(move |item| {
         let malformed = || Failure::new(Outcome::Unknown, Reason::Protocol, "the trailers are malformed");
         ready(match std::mem::replace(&mut is_last, item.is_empty()) {
-            true => decode_trailers(&item).map(Some).ok_or_else(malformed),
+            true => decode_trailers(&item, status.as_ref()).map(Some).ok_or_else(malformed),
             false => Ok((!is_last).then(|| Frame::data(item))),
         })
     })))
+}
+
+impl Line {
+    pub(crate) fn of(request: &[u8]) -> Option<Self> {
+        Self::decode(request).ok()
+    }
+
+    pub(crate) fn path(&self) -> &str {
+        self.target.split(['?', '#']).next().unwrap_or_default()
+    }
 }
 
 impl Message {
@@ -176,7 +211,7 @@ impl Message {
 
     fn body(&self, rest: Option<Body>) -> Option<Body> {
         let rest = match (&self.trailers, rest) {
-            (Some(trailers), None) => Body::of(stream::iter([Ok(decode_trailers(trailers)?)])),
+            (Some(trailers), None) => Body::of(stream::iter([Ok(decode_trailers(trailers, None)?)])),
             (_, rest) => rest.unwrap_or_default(),
         };
         Some(rest.after(self.body.clone()))
@@ -204,8 +239,11 @@ fn decode_fields(lines: &Bytes) -> Option<HeaderMap> {
     Some(fields)
 }
 
-fn decode_trailers(lines: &Bytes) -> Option<Frame<Bytes>> {
+fn decode_trailers(lines: &Bytes, status: Option<&StreamStatus>) -> Option<Frame<Bytes>> {
     let mut trailers = decode_fields(lines)?;
+    if let Some((status, code)) = status.zip(trailers.get(grpc::COUNTS_AS)) {
+        status.report_error(grpc::code(code.as_bytes())?);
+    }
     headers::keep_end_to_end(&mut trailers, false);
     // Some servers merge trailers into the headers, where these would have been checked or replaced.
     let is_checked = |name: &str| headers::is_forwarding_header(name) || contract::is_override(name);

@@ -55,7 +55,7 @@ const TRANSFER_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The requests of a connection are uploads, and no long polls, if they average more bytes than this.
 const POLL_BYTES_MAX: u64 = 16 << 10;
 /// The headers by which a request sets its timeout.
-const TIMEOUT_HEADERS: [&str; 3] = ["grpc-timeout", "connect-timeout-ms", headers::TIMEOUT];
+const TIMEOUT_HEADERS: [&str; 3] = [headers::GRPC_TIMEOUT, "connect-timeout-ms", headers::TIMEOUT];
 /// Requests that an HTTP/2 client may send before it knows its limit.
 const EARLY_REQUESTS_MAX: usize = 256;
 

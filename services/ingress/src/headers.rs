@@ -6,6 +6,8 @@ use qmesh::{Metadata, NodeRef, policy::VERSION_KEY, raw::RawRequest};
 
 /// The header with a call's timeout.
 pub const TIMEOUT: &str = "qmesh-timeout-ms";
+/// The same in gRPC.
+pub const GRPC_TIMEOUT: &str = "grpc-timeout";
 /// The message for an invalid timeout.
 pub const TIMEOUT_USAGE: &str = "`qmesh-timeout-ms` takes a whole number of milliseconds, from 1";
 /// The header with a caller's credentials for an imported gRPC server. The gateway forwards it unread.
@@ -107,4 +109,37 @@ pub fn is_metadata(name: &str) -> bool {
         && !is_http_header
         && !name.starts_with("access-control-")
         && !name.starts_with("x-accel-")
+}
+
+/// Parses `grpc-timeout`: up to eight digits, and a unit.
+#[must_use]
+pub fn parse_grpc_timeout(text: &[u8]) -> Option<Duration> {
+    let (unit, digits) = text.split_last().filter(|(_, digits)| digits.len() <= 8)?;
+    let number = str::from_utf8(digits).ok()?.parse().ok()?;
+    Some(match unit {
+        b'H' => Duration::from_hours(number),
+        b'M' => Duration::from_mins(number),
+        b'S' => Duration::from_secs(number),
+        b'm' => Duration::from_millis(number),
+        b'u' => Duration::from_micros(number),
+        b'n' => Duration::from_nanos(number),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_has_up_to_eight_digits_and_a_unit() {
+        let valid =
+            [("2H", 7_200_000), ("2M", 120_000), ("2S", 2000), ("2m", 2), ("2000u", 2), ("02000000n", 2)];
+        for (text, millis) in valid {
+            assert_eq!(parse_grpc_timeout(text.as_bytes()), Some(Duration::from_millis(millis)), "{text}");
+        }
+        for text in ["", "S", "2", "2s", "-2S", "2 S", "123456789n"] {
+            assert_eq!(parse_grpc_timeout(text.as_bytes()), None, "{text}");
+        }
+    }
 }

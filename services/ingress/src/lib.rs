@@ -15,6 +15,7 @@
 //!
 //! # Modules, in reading order
 //! - `callers`: [`Callers`] authenticates a client and gives it a name
+//! - `roots`: the root certificates for servers outside the mesh
 //! - `disclosure`: [`Disclosure`] decides which error text a client gets
 //! - `failures`: the names of outcomes and reasons
 //! - `shares`: fair shares of a limited resource
@@ -46,6 +47,7 @@ mod linger;
 pub mod open_ended;
 #[doc(hidden)]
 pub mod replicas;
+mod roots;
 mod shares;
 
 pub use callers::{
@@ -55,5 +57,7 @@ pub use descriptors::Descriptors;
 pub use disclosure::Disclosure;
 #[doc(hidden)]
 pub use linger::Linger;
+#[doc(hidden)]
+pub use roots::web_connector;
 #[doc(hidden)]
 pub use shares::{Share, Shares};

@@ -22,6 +22,8 @@ const LOSSES_MAX: u8 = 64;
 /// After this many consecutive service errors, an instance loses every comparison. Otherwise fast errors
 /// would attract calls.
 const ERRORS_MAX: u8 = 8;
+/// The moving share of errors is in these parts, and each reply counts for one of them.
+const ERROR_SHARE_PARTS: u8 = 16;
 /// A method with a latency below this is *quick*.
 const QUICK_US: u32 = 1000;
 /// Only one in this many quick calls reads the clock when it completes.
@@ -45,6 +47,8 @@ pub(super) struct Latency {
     /// The comparisons with other instances that this instance has lost since its last attempt.
     lost_comparisons: u8,
     errors_in_a_row: u8,
+    /// The moving share of errors among the replies, in 256ths. It stays below 1.
+    error_share: u8,
     /// Whether the instance was avoided for so long that the average is out of date.
     is_stale: bool,
 }
@@ -80,6 +84,7 @@ impl Latency {
             calls,
             lost_comparisons,
             errors_in_a_row,
+            error_share: 0,
             is_stale: false,
         }
     }
@@ -99,10 +104,19 @@ impl Latency {
     #[inline]
     pub(super) const fn record_success(&mut self) {
         self.errors_in_a_row = 0;
+        self.error_share -= self.error_share.div_ceil(ERROR_SHARE_PARTS);
     }
 
     pub(super) const fn record_error(&mut self, now: Instant) {
         (self.errors_in_a_row, self.progress) = (self.errors_in_a_row.saturating_add(1), now);
+        self.error_share += (u8::MAX - self.error_share) / ERROR_SHARE_PARTS;
+    }
+
+    /// The load that these calls in flight stand for, in 256ths. Errors end early, so an instance that refuses some of
+    /// its calls would otherwise look idle, and attract more.
+    #[inline]
+    pub(super) fn load_of(&self, in_flight: u32) -> u64 {
+        (u64::from(in_flight) << 16) / (256 - u64::from(self.error_share))
     }
 
     pub(super) fn sample(&mut self, time: Duration) {

@@ -9,6 +9,10 @@
 //!    candidate that is less busy (Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing",
 //!    2001). Load therefore never shifts traffic between instances with different weights.
 //! 5. If that instance is slow or has queued calls, the call spills over to a farther instance.
+//!
+//! The calls of a sticky session skip these steps: see `pool/sticky.rs`.
+
+mod sticky;
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,6 +20,7 @@ use parking_lot::Mutex;
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
+pub use self::sticky::Affinity;
 use super::{
     instance::{Instance, ServiceHealth},
     latency::{Latency, micros},
@@ -94,6 +99,7 @@ pub(crate) struct PickRequest<'a> {
     pub(crate) is_retry: bool,
     /// The call to record. `None` if no reply will be recorded, as for one-way sends, pinning and references.
     pub(crate) call: Option<CountedCall>,
+    pub(crate) affinity: Option<Affinity>,
 }
 
 /// The index of the chosen member, and the step that chose it.
@@ -174,6 +180,9 @@ impl Pool {
     }
 
     pub(crate) fn pick(&self, request: &PickRequest<'_>) -> Option<Pick> {
+        if let Some(pick) = request.affinity.and_then(|affinity| self.pick_sticky(affinity, request)) {
+            return Some(pick);
+        }
         let mut ranking = self.ranking.lock();
         self.rank(&mut ranking, request);
         let ranks = &mut ranking.ranks;
@@ -271,7 +280,8 @@ impl Pool {
         } else if second.is_worse_than(&first) {
             (first, second)
         } else {
-            let index = if second.in_flight < first.in_flight { second.index } else { first.index };
+            let load = |one: &MemberStats| one.method.load_of(one.in_flight);
+            let index = if load(&second) < load(&first) { second.index } else { first.index };
             return Pick { index, basis: Basis::LessBusy };
         };
         self.sample_loser(loser, call).unwrap_or(Pick { index: winner.index, basis: Basis::Faster })

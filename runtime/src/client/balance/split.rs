@@ -162,6 +162,18 @@ impl Split {
         stable
     }
 
+    /// Whether the group gets calls while all instances are healthy.
+    pub(super) fn has_share(&self, group: Group) -> bool {
+        let canary =
+            self.canary.as_ref().map_or(Share(0), |(rollout, progress)| progress.share(&rollout.canary));
+        match group {
+            Group::Canary => canary.0 > 0,
+            Group::Replaced => false,
+            Group::Unlisted => canary < Share::ALL && self.shares[0] > 0,
+            Group::Listed(position) => canary < Share::ALL && self.shares[position + 1] > 0,
+        }
+    }
+
     /// Draws by share among the healthiest groups. Versions without a share are the last resort.
     fn choose_stable(&self, tier: &impl Fn(Group) -> Tier, random: &Random) -> Group {
         let groups = std::iter::once(Group::Unlisted).chain((0..).map(Group::Listed));

@@ -71,6 +71,8 @@ pub(crate) enum Basis {
     Spillover,
     /// The call updates the latency of an instance that was avoided.
     Sample,
+    /// The call belongs to a sticky session.
+    Sticky,
     /// The call goes to the same instance as a simultaneous call, so that both are sent in one write.
     Batch,
 }
@@ -79,6 +81,8 @@ pub(crate) enum Basis {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AnswerKind {
     Value,
+    /// A value that its service [assesses](crate::raw::Assessment) as an error.
+    Declined,
     /// The service's own error, and its code if it has one.
     Error(Option<Code>),
 }
@@ -87,7 +91,7 @@ impl AnswerKind {
     /// Returns the code, if it indicates a server fault.
     pub(crate) fn server_fault(self) -> Option<Code> {
         match self {
-            Self::Value => None,
+            Self::Value | Self::Declined => None,
             Self::Error(code) => code.filter(|code| code.is_server_fault()),
         }
     }

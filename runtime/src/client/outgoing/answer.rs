@@ -2,7 +2,7 @@
 //! decoded error, so the service need not send the code.
 
 use crate::{
-    call::{Failure, Reason},
+    call::{Failure, Reason, raw::Assessment},
     client::balance::AnswerKind,
     codec::{BadArguments, Codec},
     contract::{Code, Status},
@@ -44,11 +44,26 @@ pub(crate) fn untyped(codec: Codec, reply: &RawReply) -> Option<Code> {
     }
 }
 
-/// The token of the stream that is attached to a reply.
-pub(crate) fn attachment(reply: &RawReply) -> Option<String> {
+/// What the headers of a reply tell the runtime.
+#[derive(Debug, Default)]
+pub(crate) struct ReplyMarks {
+    /// The token of the attached stream.
+    pub(crate) attachment: Option<String>,
+    pub(crate) assessment: Option<Assessment>,
+}
+
+/// Returns `None` for a reply without headers.
+pub(crate) fn marks(reply: &RawReply) -> Option<ReplyMarks> {
     let mut body = (reply.status & status::NOTED != 0).then(|| reply.body.clone())?;
-    let headers = notes::take(&mut body).ok()?.metadata.headers;
-    headers.into_iter().find_map(|(key, token)| (key == TOKEN_KEY).then_some(token))
+    let mut marks = ReplyMarks::default();
+    for (key, value) in notes::take(&mut body).ok()?.metadata.headers {
+        match &*key {
+            TOKEN_KEY => marks.attachment = Some(value),
+            Assessment::HEADER => marks.assessment = Some(Assessment::decode(&value)),
+            _ => {}
+        }
+    }
+    Some(marks)
 }
 
 pub(crate) fn decode<R: Returns>((value, error): Forms<R>, codec: Codec, raw: &RawReply) -> CallResult<R> {

@@ -1,6 +1,11 @@
 //! Plain calls that may have a stream [attached](crate::node::attachments) in each direction.
 
-use std::{future::pending, sync::Arc, task::Poll, time::Duration};
+use std::{
+    future::pending,
+    sync::{Arc, OnceLock},
+    task::Poll,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
@@ -13,6 +18,7 @@ use tokio::{
 
 use super::{
     client::{RawRequest, read},
+    method_routes::route_to_submethod,
     record::CallRecord,
     streams::ReplyWithStream,
 };
@@ -22,16 +28,22 @@ use crate::{
         key::CallKey,
         notes::AnswerMetadataError,
         output_gate,
-        raw::{RawAnswer, RawError},
+        raw::{Assessment, RawAnswer, RawError},
         stream::{OnEnd, Receiver},
     },
     client::{
-        EncodedArguments, Route, StreamEnd, node_of,
+        EncodedArguments, Route, StreamEnd,
+        balance::Affinity,
+        node_of,
         outgoing::answer,
-        retry::attempts::{CallAttempts, Purpose},
+        retry::{
+            attempts::{CallAttempts, Purpose},
+            proxied::{Proxied, ProxyTerms, RerunBudgets},
+        },
         routing::{selection::Selection, steering::Steering},
     },
-    config::deadline_after,
+    config::{CALL_TIMEOUT, deadline_after},
+    contract::{Code, Status},
     node::{
         NodeInner,
         attachments::{FETCH_WAIT_MAX, Offer, TOKEN_KEY},
@@ -55,9 +67,27 @@ const UPLOAD_TIME_MAX: Duration = Duration::from_hours(24);
 /// share a channel, and are retried and hedged. Both nodes must support attachments.
 #[derive(Clone, Debug)]
 pub struct RawMethod {
-    pub(crate) node: Arc<NodeInner>,
-    pub(crate) route: Arc<Route>,
+    node: Arc<NodeInner>,
+    route: Arc<Route>,
+    budgets: Arc<RerunBudgets>,
 }
+
+/// The result of [`RawMethod::proxy`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ProxyReply {
+    /// The value or the error.
+    pub result: Result<RawAnswer, RawError>,
+    /// The stream that the handler has attached.
+    pub attachment: Option<(Receiver<Bytes>, StreamStatus)>,
+    /// The instance to which the request's [session](Affinity::Instance) now belongs. A hedge, or a retry after a
+    /// reply, does not change it.
+    pub instance: Option<u64>,
+}
+
+/// Takes the status that a proxied program reports at the end of its stream, as gRPC does in its trailers.
+#[derive(Clone, Debug, Default)]
+pub struct StreamStatus(Arc<OnceLock<Failure>>);
 
 /// The attachment of a call.
 struct Upload {
@@ -68,7 +98,25 @@ struct Upload {
     aborted: oneshot::Receiver<Failure>,
 }
 
+impl StreamStatus {
+    /// Counts the call like an error with this code, for ejection and canaries. Call it before the stream ends.
+    pub fn report_error(&self, code: Code) {
+        self.0.get_or_init(|| Status::new(code, "").into());
+    }
+}
+
 impl RawMethod {
+    pub(crate) fn new(node: &Arc<NodeInner>, route: Arc<Route>) -> Self {
+        Self { node: Arc::clone(node), route, budgets: Arc::new(RerunBudgets::new(node)) }
+    }
+
+    /// Returns a client for the calls that the service will give to a [submethod](crate::Server::submethods), such as
+    /// `order`. They use this client's channels, and have their own policy, retry budgets, latencies and telemetry.
+    #[must_use]
+    pub fn submethod(&self, name: &str) -> Self {
+        Self::new(&self.node, route_to_submethod(&self.node, &self.route, name))
+    }
+
     /// Calls the method, and returns its result with the stream that the handler has [attached](RawCall::attach).
     /// `qmesh tap` shows the result of `shown` in place of the arguments.
     ///
@@ -92,12 +140,50 @@ impl RawMethod {
     /// Dropping the future cancels the call.
     pub async fn call_summarized(
         &self,
-        mut request: RawRequest,
+        request: RawRequest,
         shown: impl Fn() -> Value,
         summarize: impl Fn(Option<&Bytes>) -> CallSummary,
     ) -> (Result<RawAnswer, RawError>, Option<Receiver<Bytes>>) {
+        let ProxyReply { result, attachment, .. } = self.exchange(request, None, shown, summarize).await;
+        (result, attachment.map(|(items, _)| items))
+    }
+
+    /// Like [`call_summarized`](Self::call_summarized), for a request to a program that knows nothing of the mesh:
+    ///
+    /// - A slow call is hedged only if the policy lists its method under `hedge`.
+    /// - Retries after replies, after unknown outcomes and of calls that have not run have separate budgets.
+    /// - The call waits for an instance for at most 5 s, or 10 s while a node is starting.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels the call.
+    pub async fn proxy(
+        &self,
+        mut request: RawRequest,
+        terms: ProxyTerms,
+        shown: impl Fn() -> Value,
+        summarize: impl Fn(Option<&Bytes>) -> CallSummary,
+    ) -> ProxyReply {
+        if request.timeout.is_none()
+            && self.node.config().call_timeout == CALL_TIMEOUT
+            && self.route.table(&self.node).policy_of(0).is_none_or(|it| it.defaults.timeout.is_none())
+        {
+            request.timeout = terms.default_timeout;
+        }
+        self.budgets.deposit();
+        let proxied = Proxied { terms, budgets: Arc::clone(&self.budgets), instance: None };
+        self.exchange(request, Some(Box::new(proxied)), shown, summarize).await
+    }
+
+    async fn exchange(
+        &self,
+        mut request: RawRequest,
+        proxied: Option<Box<Proxied>>,
+        shown: impl Fn() -> Value,
+        summarize: impl Fn(Option<&Bytes>) -> CallSummary,
+    ) -> ProxyReply {
+        let failed = |why: Failure| ProxyReply { result: Err(why.into()), attachment: None, instance: None };
         if let Err(failure) = output_gate::open().await {
-            return (Err(failure.into()), None);
+            return failed(failure);
         }
         let keyed = request.key.as_deref().map(|key| self.route.subset(Selection::Key(CallKey::new(key))));
         let (node, route) = (&self.node, keyed.map_or_else(|| Arc::clone(&self.route), Arc::new));
@@ -108,11 +194,12 @@ impl RawMethod {
         }
         let mut record =
             CallRecord::showing(node, &route, &|| telemetry::tap_payload(&shown()), &mut options);
+        let mut instance = None;
         let calling = async {
             let terms = options.terms_on(node, &route, 0)?;
             let limit = options.timeout.unwrap_or_else(|| terms.default_timeout(node.config()));
             let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(&route), terms);
-            attempts.takes_attachment = true;
+            (attempts.takes_attachment, attempts.proxied) = (true, proxied);
             attempts.reruns_left =
                 attempts.terms.steering().and_then(Steering::retries).is_none().then_some(RERUNS_MAX);
             route.budget.deposit();
@@ -121,9 +208,12 @@ impl RawMethod {
                 Some(upload) => Box::pin(upload.call(&mut attempts, &mut arguments, limit)).await,
                 None => attempts.call(&mut arguments, &answer::untyped).await,
             };
+            instance = attempts.proxied.as_ref().and_then(|it| it.instance).map(Affinity::token_of);
             let mut on_end = OnEnd(attempts.stream_end.take().map(StreamEnd::open).into_iter().collect());
             let reply = reply?;
-            let Some(token) = answer::attachment(&reply) else { return Ok((reply, None)) };
+            let Some(token) = answer::marks(&reply).and_then(|it| it.attachment) else {
+                return Ok((reply, None));
+            };
             let mut items = match attempts.fetched.take() {
                 Some(items) => (*items).into_inner(),
                 None => {
@@ -131,18 +221,23 @@ impl RawMethod {
                 }
             };
             // The handler may read the upload for as long as its own stream lasts.
-            let upload = upload.take();
+            let (upload, status) = (upload.take(), StreamStatus::default());
+            let reported = Arc::clone(&status.0);
             items.on_end(Box::new(move |failure| {
                 let is_callers_fault = upload.is_some_and(|mut upload| upload.aborted.try_recv().is_ok());
-                on_end.run(failure.filter(|_| !is_callers_fault));
+                on_end.run(failure.or_else(|| reported.get()).filter(|_| !is_callers_fault));
             }));
-            Ok((reply, Some(items)))
+            Ok((reply, Some((items, status))))
         };
         let answer = calling.await;
         record.summarize(&|| summarize(answer.as_ref().ok().and_then(|(reply, _)| body_of(reply)).as_ref()));
         match record.end(answer, |(reply, _)| reply) {
-            Ok((reply, items)) => (read(ReplyWithStream { reply, items: None }, &route), items),
-            Err(failure) => (Err(failure.into()), None),
+            Ok((reply, attachment)) => ProxyReply {
+                result: read(ReplyWithStream { reply, items: None }, &route),
+                attachment,
+                instance,
+            },
+            Err(failure) => failed(failure),
         }
     }
 }
@@ -252,6 +347,15 @@ impl RawCall {
         cx.add_header(TOKEN_KEY, &offer.token)?;
         task::spawn_in(node.tasks(), timeout(FETCH_WAIT_MAX, read).map(|_| drop(offer)));
         Ok(())
+    }
+
+    /// Tells a [`RawMethod`] how to treat the value or error that the handler returns. Without this, it retries an
+    /// idempotent call once after a server fault.
+    ///
+    /// # Errors
+    /// The response has no room for another [header](Context::add_header).
+    pub fn assess(&self, cx: &Context, assessment: Assessment) -> Result<(), AnswerMetadataError> {
+        cx.add_header(Assessment::HEADER, assessment.encode())
     }
 
     /// `None` if the service has stopped, or is a callback.

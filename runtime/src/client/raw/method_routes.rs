@@ -7,7 +7,7 @@ use dashmap::DashMap;
 use heck::ToSnakeCase as _;
 
 use crate::{
-    call::{Caller, Failure, key::CallKey},
+    call::{Caller, Failure, key::CallKey, submethod::SEPARATOR},
     client::{
         CallOptions, Route, RouteSpec,
         retry::attempts::CallAttempts,
@@ -81,6 +81,14 @@ pub(crate) fn route_to_signature(
     route(node, guest, service, None, codec, vec![method])
 }
 
+/// Creates a route for calls of a submethod of the only method of `parent`.
+pub(super) fn route_to_submethod(node: &NodeInner, parent: &Arc<Route>, name: &str) -> Arc<Route> {
+    let RouteSpec { service, codec, methods, guest, target, .. } = &*parent.spec;
+    let method = OpenMethod { name: format!("{}{SEPARATOR}{name}", methods[0].name), ..methods[0].clone() };
+    let spec = spec(guest.clone(), service, *target, *codec, vec![method]);
+    Arc::new(Route::below(Some(parent), spec, routes::create_budget(node)))
+}
+
 fn route(
     node: &NodeInner,
     guest: Option<Caller>,
@@ -89,7 +97,17 @@ fn route(
     codec: Codec,
     methods: Vec<OpenMethod>,
 ) -> Arc<Route> {
-    let spec = RouteSpec {
+    routes::create(node, spec(guest, service, target, codec, methods))
+}
+
+fn spec(
+    guest: Option<Caller>,
+    service: &str,
+    target: Option<Target>,
+    codec: Codec,
+    methods: Vec<OpenMethod>,
+) -> RouteSpec {
+    RouteSpec {
         service: service.into(),
         codec,
         contract: &[],
@@ -99,8 +117,7 @@ fn route(
         methods,
         guest,
         target,
-    };
-    routes::create(node, spec)
+    }
 }
 
 /// Converts a method name to Rust's spelling, since other systems write `Say` for `say`. A name that starts

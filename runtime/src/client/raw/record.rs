@@ -109,7 +109,7 @@ impl<'a> CallRecord<'a> {
         let code = |error: &_| answer::untyped(self.route.spec.codec, error);
         let kind = answer.as_ref().map(|answer| answer::kind(reply(answer), code));
         let ending = match kind {
-            Ok(AnswerKind::Value) => Ending::Value,
+            Ok(AnswerKind::Value | AnswerKind::Declined) => Ending::Value,
             Ok(AnswerKind::Error(_)) => Ending::HandlerFailure,
             Err(failure) if failure.reason() == Reason::Panicked => Ending::HandlerFailure,
             Err(_) => Ending::Failure,

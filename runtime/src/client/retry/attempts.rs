@@ -27,6 +27,7 @@ use crate::{
             open::OpenChannel,
             stream_call::read_reply,
         },
+        retry::proxied::Proxied,
         routing::table::PickedEndpoint,
     },
     codec::Codec,
@@ -72,6 +73,7 @@ pub(crate) struct CallAttempts {
     pub(crate) stream_end: Option<StreamEnd>,
     /// The reply's stream, if it was fetched already. The mutex only makes it `Sync`.
     pub(crate) fetched: Option<Box<Mutex<Receiver<Bytes>>>>,
+    pub(crate) proxied: Option<Box<Proxied>>,
 }
 
 /// A first attempt that was sent to another node.
@@ -185,6 +187,7 @@ impl CallAttempts {
             takes_attachment: false,
             stream_end: None,
             fetched: None,
+            proxied: None,
         }
     }
 
@@ -279,15 +282,17 @@ impl CallAttempts {
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
         let (mut answer, codec) = (None, arguments.answer_codec());
-        let (takes_attachment, token) = (self.takes_attachment, OnceLock::new());
+        let (takes_attachment, marks) = (self.takes_attachment, OnceLock::new());
         let kind = |reply: &_| {
-            if takes_attachment && let Some(found) = answer::attachment(reply) {
-                token.get_or_init(|| found);
+            let found = takes_attachment.then(|| answer::marks(reply)).flatten();
+            let assessment = found.and_then(|found| marks.get_or_init(|| found).assessment);
+            match answer::kind(reply, |error| classify(codec, error)) {
+                AnswerKind::Value if assessment.is_some_and(|it| it.is_error) => AnswerKind::Declined,
+                kind => kind,
             }
-            answer::kind(reply, |error| classify(codec, error))
         };
         let attempt = attempt.map(|ended| ended.store_reply(&mut answer, kind));
-        let reply_source = self.follow(at, pin!(attempt), &token, arguments, classify).await?;
+        let reply_source = self.follow(at, pin!(attempt), &marks, arguments, classify).await?;
         Ok(match reply_source {
             ReplySource::Answered => answer,
             ReplySource::Replaced(reply) => Some(reply),

@@ -3,7 +3,8 @@
 //! A stalled attempt continues alongside the hedge, and the first reply wins, so a call that is merely slow
 //! can still complete at the first instance. A call is hedged at most once.
 //!
-//! A method that the mesh's policy lists under `hedge` is hedged much earlier: see `policy/hedger.rs`.
+//! A method that the mesh's policy lists under `hedge` is hedged much earlier: see `policy/hedger.rs`. A proxied
+//! call is hedged after a stall only then, because a slow request to an unchanged program looks like one.
 
 use std::{
     future::pending,
@@ -20,8 +21,15 @@ use crate::{
     client::{
         EncodedArguments, StreamEnd,
         balance::{AnswerKind, Tier},
-        outgoing::{answer::Classify, calls::AttemptResult},
-        retry::attempts::{CallAttempts, Destination, ReplySource},
+        outgoing::{
+            answer::{Classify, ReplyMarks},
+            calls::AttemptResult,
+        },
+        retry::{
+            RetryCause,
+            attempts::{CallAttempts, Destination, ReplySource},
+        },
+        routing::steering::Steering,
     },
     service::RawReply,
 };
@@ -33,8 +41,7 @@ pub(crate) type RunningAttempt<'a> = Pin<&'a mut (dyn Future<Output = AttemptRes
 const STALLED: &str = "the instance stalled, and another instance replied first";
 
 impl CallAttempts {
-    /// Waits for the attempt in flight, and records its result. The attempt sets `token` if a stream is
-    /// attached to its reply.
+    /// Waits for the attempt in flight, and records its result. The attempt sets the `marks` of its reply.
     ///
     /// # Errors
     /// Returns the failure of a call that is not retried.
@@ -42,19 +49,22 @@ impl CallAttempts {
         &mut self,
         at: Destination<'_>,
         mut attempt: RunningAttempt<'_>,
-        token: &OnceLock<String>,
+        marks: &OnceLock<ReplyMarks>,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
-        let may_repeat = at.is_idempotent && self.is_idempotent_for_caller() && !self.was_repeated;
+        let may_repeat = self.is_idempotent(at) && !self.was_repeated;
+        let may_hedge = may_repeat
+            && (self.proxied.is_none() || self.terms.steering().is_some_and(Steering::is_listed_for_hedging));
         let AttemptResult { result, report } = tokio::select! {
             biased;
             ended = &mut attempt => ended,
-            has_stalled = self.wait_to_hedge(at.node), if may_repeat => {
+            has_stalled = self.wait_to_hedge(at.node), if may_hedge => {
                 return self.hedge(at, attempt, has_stalled, arguments, classify).await;
             }
         };
-        if token.get().is_some() && matches!(result, Ok(AnswerKind::Value)) {
+        let token = marks.get().and_then(|it| it.attachment.as_ref());
+        if token.is_some() && matches!(result, Ok(AnswerKind::Value)) {
             self.stream_end = Some(StreamEnd::expect(&self.node, &self.route, &mut self.terms, at.name));
         }
         self.terms.record_attempt_end(report, result.as_ref().copied());
@@ -62,11 +72,15 @@ impl CallAttempts {
             Ok(kind) => kind,
             Err(failure) => return self.retry(at, failure).map(|()| ReplySource::Retry),
         };
-        if !(may_repeat && kind.server_fault().is_some() && self.allow_hedge(at.node)) {
+        let is_retried = match marks.get().and_then(|it| it.assessment) {
+            Some(assessment) => assessment.is_retried && !self.was_repeated,
+            None => may_repeat && kind.server_fault().is_some(),
+        };
+        if !(is_retried && self.allow_hedge(at.node)) {
             return Ok(ReplySource::Answered);
         }
         // Unfetched, the error's stream would expire during the retry, or delay its node's drain after it.
-        let fetched = match token.get() {
+        let fetched = match token {
             Some(token) => Box::pin(Arc::clone(&self.node).fetch(token.clone())).await.ok(),
             None => None,
         };
@@ -112,7 +126,7 @@ impl CallAttempts {
     /// every instance into a suspect.
     fn allow_hedge(&mut self, node: NodeId) -> bool {
         if !matches!(self.best_tier_without(node), Tier::Healthy | Tier::Suspect)
-            || self.spend_retry(true).is_err()
+            || self.spend_retry(RetryCause::Hedge).is_err()
         {
             return false;
         }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     call::{Failure, Reason},
@@ -11,11 +11,15 @@ use crate::{
         PeerEndpoint, Route,
         balance::{CountedCall, PickRequest, STALL_MIN, Tier},
         outgoing::open,
-        retry::attempts::{CallAttempts, DedicatedChannel, Purpose, ReachedEndpoint, StreamEndpoint},
+        retry::{
+            attempts::{CallAttempts, DedicatedChannel, Purpose, ReachedEndpoint, StreamEndpoint},
+            proxied::instance_wait,
+        },
         routing::table::PickedEndpoint,
     },
     node::NodeInner,
     service::wrong_name,
+    task::ChangeSubscription,
 };
 
 /// The resolution of timers.
@@ -95,7 +99,9 @@ impl CallAttempts {
 
     pub(crate) fn pick_request(&self, call: Option<CountedCall>) -> PickRequest<'_> {
         let skips_local = self.is_remote_only || self.failed_nodes.contains(&self.node.id());
-        PickRequest { excluded: &self.failed_nodes, skips_local, is_retry: self.last_failure.is_some(), call }
+        let (is_retry, affinity) =
+            (self.last_failure.is_some(), self.proxied.as_ref().and_then(|it| it.terms.affinity));
+        PickRequest { excluded: &self.failed_nodes, skips_local, is_retry, call, affinity }
     }
 
     /// Opens a dedicated channel to this endpoint.
@@ -123,6 +129,7 @@ impl CallAttempts {
         }
         self.prepare().await?;
         let is_by_guest = self.route.spec.guest.as_ref().is_some_and(|it| !it.is_delegated());
+        let mut waiting_since = None;
         loop {
             if self.node.has_ended() {
                 return Err(self.node.stopped_failure().after(self.last_failure.as_ref()));
@@ -134,7 +141,7 @@ impl CallAttempts {
                 if is_by_guest || self.terms.fails_fast() {
                     return Err(lockout.after(self.last_failure.as_ref()));
                 }
-                self.wait_to_retry(&mut changes).await?;
+                self.wait_for_instance(&mut changes, &mut waiting_since).await?;
                 continue;
             }
             let (all_failed, is_offered) = {
@@ -147,6 +154,10 @@ impl CallAttempts {
                     self.check_version(picked.remote.map(|it| &*it.remote))?;
                     if let Some(call) = call {
                         self.terms.count(&picked, call);
+                    }
+                    if let Some(proxied) = self.proxied.as_mut().filter(|_| self.excluded_nodes.is_empty()) {
+                        proxied.instance =
+                            picked.remote.map(|it| it.remote.node()).or_else(|| Some(self.node.id()));
                     }
                     return Ok(endpoint);
                 }
@@ -175,8 +186,22 @@ impl CallAttempts {
             if self.terms.fails_fast() && !is_offered {
                 return Err(self.deadline_failure());
             }
-            self.wait_to_retry(&mut changes).await?;
+            self.wait_for_instance(&mut changes, &mut waiting_since).await?;
         }
+    }
+
+    /// Like [`wait_to_retry`](Self::wait_to_retry), but a proxied call gives up some seconds after its first wait.
+    async fn wait_for_instance(
+        &mut self,
+        changes: &mut ChangeSubscription,
+        waiting_since: &mut Option<Instant>,
+    ) -> Result<(), Failure> {
+        if self.proxied.is_none() {
+            return self.wait_to_retry(changes).await;
+        }
+        let end = *waiting_since.get_or_insert_with(Instant::now) + instance_wait(&self.node);
+        let waited = Box::pin(timeout_at(end, self.wait_to_retry(changes))).await;
+        waited.unwrap_or_else(|_elapsed| Err(self.deadline_failure()))
     }
 
     /// The failure for a call that reached no endpoint, because it timed out or fails fast.

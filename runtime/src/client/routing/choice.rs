@@ -138,6 +138,7 @@ const fn basis_name(basis: Basis) -> &'static str {
         Basis::Faster => "faster",
         Basis::Spillover => "spillover",
         Basis::Sample => "sample",
+        Basis::Sticky => "sticky",
         Basis::Batch => "batch",
     }
 }

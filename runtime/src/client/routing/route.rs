@@ -19,7 +19,7 @@ use qmesh_transport::{NodeId, Role};
 use tokio::time::Instant;
 
 use crate::{
-    call::{Caller, Failure, Method, Reason, key},
+    call::{Caller, Failure, Method, Reason, key, submethod},
     client::{
         PeerEndpoint,
         balance::{CountedCall, Member, MemberEndpoint, MethodSlot, Placement, Pool, Split},
@@ -94,6 +94,8 @@ pub(crate) struct RouteFields {
     /// The full route, if this is a subset. The full route owns the endpoints, whose channels all clients
     /// share.
     full_route: Option<Arc<Route>>,
+    /// For a submethod, the route of its method, whose channels it uses.
+    parent: Option<Arc<Route>>,
 }
 
 /// A route's call count when `was_used_within` last ran, and when that count last changed.
@@ -105,6 +107,11 @@ struct LastUse {
 
 impl Route {
     pub(crate) fn new(spec: RouteSpec, budget: Arc<RetryBudget>) -> Self {
+        Self::below(None, spec, budget)
+    }
+
+    /// Creates the route of a submethod, if there is a `parent`.
+    pub(crate) fn below(parent: Option<&Arc<Self>>, spec: RouteSpec, budget: Arc<RetryBudget>) -> Self {
         Self::from(RouteFields {
             slots: spec.methods.iter().map(|method| MethodSlot::of(&method.name)).collect(),
             history: MethodHistories::new(spec.methods.len()),
@@ -112,14 +119,15 @@ impl Route {
             table: ArcSwap::default(),
             tested: Mutex::default(),
             rebuilding: Mutex::default(),
-            channels_opened: Arc::default(),
+            channels_opened: parent.map(|it| Arc::clone(&it.channels_opened)).unwrap_or_default(),
             send_steering: AtomicU64::new(u64::MAX),
             metrics: Arc::default(),
             budget,
-            turns: Arc::default(),
+            turns: parent.map(|it| Arc::clone(&it.turns)).unwrap_or_default(),
             selection: Selection::Any,
             last_use: Mutex::new(LastUse { calls: 0, at: Instant::now() }),
             full_route: None,
+            parent: parent.cloned(),
         })
     }
 
@@ -142,6 +150,7 @@ impl Route {
             selection,
             last_use: Mutex::new(LastUse { calls: 0, at: Instant::now() }),
             full_route: Some(Arc::clone(full_route)),
+            parent: None,
         })
     }
 
@@ -200,10 +209,12 @@ impl Route {
 
     pub(crate) fn open_request(&self, codec: Codec) -> Open {
         let callback = self.spec.target.and_then(|target| target.callback);
+        let sent =
+            |it: &OpenMethod| OpenMethod { name: submethod::parent(&it.name).to_owned(), ..it.clone() };
         Open {
             service: self.spec.service.to_string(),
             codec: codec.name().to_owned(),
-            methods: self.spec.methods.clone(),
+            methods: self.spec.methods.iter().map(sent).collect(),
             patience_ms: 0,
             key: None,
             guest: self.spec.guest.as_ref().map(delegated_caller::to_wire),
@@ -294,7 +305,8 @@ impl Route {
         // Without its policy, the node does not know which instances may get calls.
         let is_locked_out = node.lockout().is_some();
         let (snapshot, in_force) = (node.snapshot(), node.policy());
-        let mut known = before.remotes.clone();
+        let mut known = self.parent.as_ref().map(|it| it.table(node).remotes.clone()).unwrap_or_default();
+        known.extend_from_slice(&before.remotes);
         let policy = if let Some(full_route) = &self.full_route {
             let full_table = full_route.table(node);
             known.extend_from_slice(&full_table.remotes);

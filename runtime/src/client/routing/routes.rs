@@ -95,6 +95,11 @@ pub(crate) fn route_of(
 
 /// Creates a route, whose retry budget counts in the node's metrics.
 pub(crate) fn create(node: &NodeInner, spec: RouteSpec) -> Arc<Route> {
+    Arc::new(Route::new(spec, create_budget(node)))
+}
+
+/// Creates a retry budget that counts in the node's metrics.
+pub(crate) fn create_budget(node: &NodeInner) -> Arc<RetryBudget> {
     let budget = Arc::new(RetryBudget::new(node.config().retries_per_second, node.config().retry_share));
     let mut budgets = routes_of(node).budgets.lock();
     if budgets.len() == budgets.capacity() {
@@ -104,7 +109,7 @@ pub(crate) fn create(node: &NodeInner, spec: RouteSpec) -> Arc<Route> {
         budgets.reserve(live);
     }
     budgets.push(Arc::downgrade(&budget));
-    Arc::new(Route::new(spec, budget))
+    budget
 }
 
 /// Returns the instance statistics shared by all routes of a node.

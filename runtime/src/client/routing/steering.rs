@@ -8,7 +8,7 @@ use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Caller, Failure, Labels, Reason},
+    call::{Caller, Failure, Labels, Reason, submethod},
     client::balance::AnswerKind,
     config::deadline_after,
     policy::{
@@ -32,6 +32,8 @@ pub(crate) struct MethodPolicy {
     /// The faults that may apply, with their ends.
     faults: Vec<(Fault, Instant)>,
     hedger: Option<Setting<Arc<Hedger>>>,
+    /// Also set during a canary, which leaves no `hedger`.
+    is_listed_for_hedging: bool,
     /// Whether the caller may choose a version. `None` if the service has no testers.
     is_tester: Option<Setting<bool>>,
     /// Whether the policy does not name the service. A tester may send the header to all services, so it then has no effect.
@@ -109,10 +111,13 @@ impl MethodPolicy {
         let caller = guest.unwrap_or(&facts.node);
         let canary = facts.running_canary();
         // A hedge would cancel the slow attempts that a canary's judge has to see.
-        let hedger = hedge.as_ref().zip(in_force.hedger(service, method)).filter(|_| canary.is_none());
+        let hedger = submethod::names(method).find_map(|name| in_force.hedger(service, name));
+        let is_listed_for_hedging = hedger.is_some();
+        let hedger = hedge.as_ref().zip(hedger).filter(|_| canary.is_none());
         let policy = Self {
             defaults: defaults_of(in_force, service, method),
             hedger: hedger.map(|(hedge, hedger)| Setting { line: hedge.line, value: Arc::clone(hedger) }),
+            is_listed_for_hedging,
             is_tester: testers.as_ref().map(|it| Setting {
                 line: it.line,
                 value: it.value.iter().any(|tester| tester.matches(caller)),
@@ -141,8 +146,8 @@ pub(crate) fn defaults_of(in_force: &InForce, service: &str, method: &str) -> De
     let Some(ServicePolicy { defaults, methods, .. }) = in_force.policy.services.get(service) else {
         return Defaults::default();
     };
-    let own = methods.get(method).unwrap_or(defaults);
-    Defaults { timeout: own.timeout.or(defaults.timeout), retries: own.retries.or(defaults.retries) }
+    let all = || submethod::names(method).filter_map(|name| methods.get(name)).chain([defaults]);
+    Defaults { timeout: all().find_map(|it| it.timeout), retries: all().find_map(|it| it.retries) }
 }
 
 impl RouteFacts<'_> {
@@ -279,6 +284,10 @@ impl Steering {
         if let Some(first) = self.first.take() {
             first.end(end);
         }
+    }
+
+    pub(crate) fn is_listed_for_hedging(&self) -> bool {
+        self.policy.is_listed_for_hedging
     }
 
     /// When the policy hedges the first attempt, if it does.

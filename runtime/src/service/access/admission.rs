@@ -35,6 +35,13 @@ impl ServiceCore {
         self.methods.get(method).map_or(Access::DENIED, |it| self.access_to(Callers { node, guest }, it))
     }
 
+    /// The submethod that a call's arguments select, if any.
+    #[inline]
+    pub(crate) fn submethod(&self, method: usize, arguments: &[u8]) -> Option<usize> {
+        let select = &self.described.as_ref()?.select_submethod.as_ref()?.0;
+        Some(select(method, arguments)).filter(|selected| *selected != method)
+    }
+
     fn access_to(&self, callers: Callers<'_>, method: &Method) -> Access {
         let admits =
             |caller| authorize::admits(self.host.tree(), &self.policies, caller, &self.name, method.name);
@@ -49,6 +56,15 @@ impl ServiceCore {
 }
 
 impl CallScope {
+    /// Replaces a method with the submethod that a call's arguments select.
+    #[inline]
+    pub(crate) fn select(&self, method: AgreedMethod, arguments: &[u8]) -> AgreedMethod {
+        self.core.submethod(method.number, arguments).map_or(method, |number| AgreedMethod {
+            number,
+            access: self.core.access(&self.caller, self.guest.as_ref(), number),
+        })
+    }
+
     /// Decides whether a call may be queued.
     ///
     /// # Errors

@@ -18,7 +18,16 @@ pub(crate) struct Described {
     pub(crate) schema_digest: Option<u64>,
     /// Replaces the description's files and the digest. See [`NodeRef::revise_schema`](crate::NodeRef::revise_schema).
     pub(crate) revised: Arc<Mutex<Option<(ProtobufOrigin, u64)>>>,
+    pub(crate) select_submethod: Option<SelectSubmethod>,
 }
+
+/// See [`Server::submethods`](crate::Server::submethods).
+#[derive(Clone)]
+pub(crate) struct SelectSubmethod(pub(crate) Arc<Select>);
+
+type Select = dyn Fn(usize, &[u8]) -> usize + Send + Sync;
+
+impl_debug!(SelectSubmethod);
 
 impl Described {
     pub(crate) fn current(&self) -> Description {

@@ -303,6 +303,7 @@ impl CallReceiver {
                 let call = u32::try_from(call).map_err(|_too_large| FrameError::Malformed(kind))?;
                 let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
                 let remaining = frame::take_varint(&mut payload, kind)?;
+                let method = self.scope.select(method, payload);
                 let deadline = deadline_after(now, Duration::from_millis(remaining));
                 let cancel = self.replies.enter(call, self.agreed.limits.calls_per_channel);
                 if cancel.is_none() {

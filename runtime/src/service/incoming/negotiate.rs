@@ -2,7 +2,7 @@
 //! method separately, so that two versions of a contract can use all the methods they have in common.
 
 use crate::{
-    call::{Failure, Method, Reason},
+    call::{Failure, Method, Reason, submethod},
     codec::Codec,
     config::Limits,
     contract::Cause,
@@ -63,8 +63,8 @@ pub(crate) fn negotiate(
     }
     let orders = if codec.can_rearrange() { orders(&open.methods, endpoint) } else { ArgumentOrders::new() };
     let (numbers, mut methods): (Vec<_>, Vec<_>) = if open.methods.is_empty() {
-        let all = endpoint.methods().iter().map(methods::describe).enumerate();
-        all.map(|(number, method)| (Some(number), method)).unzip()
+        let all = endpoint.methods().iter().enumerate().filter(|(_, it)| !submethod::is_submethod(it.name));
+        all.map(|(number, method)| (Some(number), methods::describe(method))).unzip()
     } else {
         let verdict = |requested| match find_rearranged(requested, endpoint, &orders) {
             Ok(NumberedMethod { number, method }) => (Some(number), methods::to_answer(method)),
@@ -172,9 +172,11 @@ fn find_rearranged(
 /// The service has no method of that name, or its signature differs: *not executed*.
 pub(crate) fn find(requested: &OpenMethod, endpoint: &Endpoint) -> Result<NumberedMethod, Failure> {
     let service = endpoint.name();
-    let found = endpoint.methods().iter().enumerate().find(|(_, method)| method.name == requested.name);
+    let name = submethod::parent(&requested.name);
+    let found = endpoint.methods().iter().enumerate().find(|(_, method)| method.name == name);
     let Some((number, method)) = found else {
-        let known: Vec<_> = endpoint.methods().iter().map(|method| method.name).collect();
+        let known = endpoint.methods().iter().map(|method| method.name);
+        let known: Vec<_> = known.filter(|name| !submethod::is_submethod(name)).collect();
         let detail = format!("{service} has no method `{}`; it has {}", requested.name, known.join(", "));
         return Err(Failure::not_executed(Reason::UnknownMethod, detail));
     };

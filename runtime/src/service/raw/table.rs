@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::RawServerError;
 use crate::{
-    call::{Method, Parameter},
+    call::{Method, Parameter, submethod::is_submethod},
     collections::VecMap,
     description::MethodDescription,
     service::incoming::negotiate::METHODS_MAX,
@@ -18,6 +18,8 @@ use crate::{
 /// Maximum total size in bytes of the signatures of all distinct raw services that a process has served.
 /// Beyond it, `RawServer::new` fails.
 const TABLES_BYTES_MAX: usize = 4 << 20;
+/// Maximum submethods of a service.
+const SUBMETHODS_MAX: usize = 8192;
 
 /// The tables that this process has created, by their signatures and flags. Tables are immutable, so sharing
 /// them does not let nodes affect each other.
@@ -57,8 +59,12 @@ pub(super) fn of(
 }
 
 fn check(methods: &[MethodDescription]) -> Result<(), RawServerError> {
-    if methods.len() > METHODS_MAX {
-        return Err(RawServerError::TooManyMethods(methods.len()));
+    let submethods = methods.iter().filter(|method| is_submethod(&method.name)).count();
+    if methods.len() - submethods > METHODS_MAX {
+        return Err(RawServerError::TooManyMethods(methods.len() - submethods));
+    }
+    if submethods > SUBMETHODS_MAX {
+        return Err(RawServerError::TooManySubmethods(submethods));
     }
     let mut names = BTreeSet::new();
     for method in methods {

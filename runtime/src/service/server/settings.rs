@@ -100,7 +100,7 @@ pub(crate) enum ServiceStartError {
     )]
     NotInspectable,
     /// The fingerprint of the service has another purpose than the mark of an internal one.
-    #[error("a raw service cannot be `internal`, nor the companion of an internal service")]
+    #[error("a raw service with methods cannot be `internal`, nor the companion of an internal service")]
     NotInternal,
     /// A setting for durability is invalid.
     #[error("{0}")]
@@ -200,7 +200,7 @@ impl dyn AnyServer {
         if settings.inspection.is_some() && settings.inspected().is_none() {
             return Err(ServiceStartError::NotInspectable);
         }
-        if settings.is_internal && settings.described.is_some() {
+        if settings.is_internal && settings.described.as_ref().is_some_and(|it| !it.methods.is_empty()) {
             return Err(ServiceStartError::NotInternal);
         }
         if settings.exclusive_timeout == Some(Duration::ZERO) {
@@ -279,9 +279,10 @@ impl dyn AnyServer {
 }
 
 /// A number that changes when a method is added, removed or altered (XXH3, 64 bits, over the sorted
-/// signatures).
+/// signatures). Submethods are left out, since callers do not send them.
 fn fingerprint(methods: &[Method]) -> u64 {
-    let mut signatures: Vec<String> = methods.iter().map(ToString::to_string).collect();
+    let called = methods.iter().filter(|method| !crate::call::submethod::is_submethod(method.name));
+    let mut signatures: Vec<String> = called.map(ToString::to_string).collect();
     signatures.sort_unstable();
     xxhash_rust::xxh3::xxh3_64(signatures.join("\n").as_bytes())
 }

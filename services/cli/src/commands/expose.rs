@@ -1,5 +1,6 @@
 //! `qmesh expose`: exposes an HTTP, TCP or Unix socket server to the mesh under a name.
 
+mod http;
 mod supervisor;
 
 use std::{ffi::OsString, process::ExitCode, time::Duration};
@@ -7,18 +8,19 @@ use std::{ffi::OsString, process::ExitCode, time::Duration};
 use clap::ValueEnum;
 use qmesh::{__cli::args::NodeArgs, Address, NodeBuilder};
 use qmesh_gateway::__cli::GatewayArgs;
-use qmesh_http::{Exposure, ExposureError, ServerUrl};
+use qmesh_http::ServerUrl;
 use qmesh_services::tunnel::{self, DRAIN_MAX};
 use qmesh_terminal::{exit::Problem, output::OutputFormat};
 
-use self::supervisor::Supervisor;
+use self::{http::HttpArgs, supervisor::Supervisor};
 use crate::{
-    hosted_node::{DrainArgs, HTTP_DRAIN_MAX, HostedNode, InstanceArgs, NodeSpec},
+    hosted_node::{AccessLogArgs, DrainArgs, HTTP_DRAIN_MAX, HostedNode, InstanceArgs, NodeSpec},
     parse::{
         durations,
         plain::{self, Server},
     },
     process::Process,
+    signals::{INTERRUPTED, Signals},
 };
 
 /// The default interval of the health checks of a server that this command starts.
@@ -29,15 +31,16 @@ const SUPERVISED_CHECK_EVERY: Duration = Duration::from_secs(1);
 #[command(after_help = "Examples:
   qmesh expose http://127.0.0.1:8000 --as orders --health /healthz
   qmesh expose http://127.0.0.1:3000 --as shop -- npm start
+  qmesh expose http+unix:///run/app.sock --as app --openapi /openapi.json --sticky cookie
   qmesh expose tcp://127.0.0.1:5432 --as db
 
-With http:// or h2c://, each request is one call, which the mesh balances, retries and measures. Any other address \
+With a URL of HTTP, each request is one call, which the mesh balances, retries and measures. Any other address \
 makes a tunnel, which carries whole connections.
 
 On another host, `qmesh forward NAME --port PORT` forwards a local port to the server.")]
 pub(crate) struct Args {
-    /// The server's address: http://HOST:PORT, or h2c://HOST:PORT for HTTP/2. For a tunnel: a local port,
-    /// tcp://HOST:PORT or unix:///PATH.
+    /// The server's address: http://HOST:PORT, https://HOST:PORT or http+unix:///PATH; for HTTP/2, h2c://, h2:// or
+    /// h2c+unix://. For a tunnel: a local port, tcp://HOST:PORT or unix:///PATH.
     #[arg(value_name = "ADDRESS", value_parser = plain::parse_server, required_unless_present = "command")]
     server: Option<Server>,
     /// Start the server with this command, restart it when it exits, and stop it after the drain. It gets the
@@ -47,13 +50,6 @@ pub(crate) struct Args {
     /// The server's name in the mesh, for example db. Several nodes may expose servers under the same name.
     #[arg(long = "as", value_name = "NAME")]
     pub(crate) service: String,
-    /// For HTTP: a path that answers GET with 2xx or 3xx while the server is ready [default: ready while it
-    /// accepts connections].
-    #[arg(long, value_name = "PATH")]
-    health: Option<String>,
-    /// For HTTP: allow a server in another container or host, which is reached in plaintext.
-    #[arg(long)]
-    allow_remote: bool,
     /// For a tunnel: send a PROXY protocol header that identifies the caller on each connection. The server must
     /// expect it.
     #[arg(long, value_name = "VERSION", value_enum, ignore_case = true)]
@@ -62,6 +58,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
     check_every: Option<Duration>,
     #[command(flatten)]
+    log: AccessLogArgs,
+    #[command(flatten)]
     drain: DrainArgs,
     #[command(flatten)]
     instance: InstanceArgs,
@@ -69,6 +67,8 @@ pub(crate) struct Args {
     pub(crate) node: NodeArgs,
     #[command(flatten)]
     gateway: GatewayArgs,
+    #[command(flatten)]
+    http: HttpArgs,
 }
 
 /// The supported PROXY protocol versions.
@@ -87,16 +87,23 @@ type Serve = Box<dyn FnOnce(NodeBuilder) -> NodeBuilder>;
 /// A flag does not fit the server, or the node or the server does not start.
 pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let server = args.take_server()?;
+    let mut supervisor = Supervisor::of(&args.command, server.clone());
     let (serve, default_drain) = match &server {
-        Server::Http(url) => (args.http(url.clone())?, HTTP_DRAIN_MAX),
+        Server::Http(url) => match Box::pin(args.http(url.clone(), supervisor.as_mut())).await? {
+            Some(serve) => (serve, HTTP_DRAIN_MAX),
+            None => return Ok(ExitCode::from(INTERRUPTED)),
+        },
         Server::Tunnel(address) => (args.tunnel(address.clone())?, DRAIN_MAX),
     };
-    let Args { command, service, drain, instance, node, gateway, .. } = args;
-    let supervisor = Supervisor::of(&command, server).await?;
+    if let Some(supervisor) = &supervisor {
+        supervisor.check_address().await?;
+    }
+    let Args { service, log, drain, instance, node, gateway, .. } = args;
     let spec = NodeSpec { name: &service, services: &[service.as_str()], gateway: &gateway };
     let drain_timeout = drain.drain_timeout.unwrap_or(default_drain);
     let serve = |node| serve(instance.apply(node).configure(|config| config.drain_timeout = drain_timeout));
     let node = Box::pin(HostedNode::start(node, process, spec, output, serve)).await?;
+    log.open(&node.node).await?;
     match supervisor {
         Some(supervisor) => Box::pin(supervisor.run(node, service)).await,
         None => node.run().await,
@@ -118,25 +125,43 @@ impl Args {
         })
     }
 
-    fn http(&self, url: ServerUrl) -> Result<Serve, Problem> {
+    /// Starts the server early if the routes come from it. Returns `None` if a signal ends the wait for them.
+    async fn http(
+        &self,
+        url: ServerUrl,
+        supervisor: Option<&mut Supervisor>,
+    ) -> anyhow::Result<Option<Serve>> {
         if self.proxy_protocol.is_some() {
             return Err(Problem::usage("--proxy-protocol applies only to a tunnel")
-                .hint("an HTTP server finds the caller in the header qmesh-caller"));
+                .hint("an HTTP server finds the caller in the header qmesh-caller")
+                .into());
         }
-        let exposure = Exposure::of(url).allow_remote(self.allow_remote);
-        let exposure = self.health.iter().fold(exposure, Exposure::health);
-        let exposure = self.check_every().into_iter().fold(exposure, Exposure::check_every);
-        let server = exposure.server(&self.service).map_err(|error| match error {
-            ExposureError::Remote(_) => Problem::usage(error.to_string())
-                .hint("run this command on the server's host, or add --allow-remote"),
-            _ => Problem::usage(error.to_string()),
-        })?;
-        Ok(Box::new(|node| node.serve(server)))
+        let exposure = self.http.exposure(url, self.check_every())?;
+        let mut profile = self.http.profile()?;
+        if let Some(path) = self.http.served_document() {
+            let mut signals = Signals::listen()?;
+            let fetching = http::fetch(&exposure, path);
+            let fetching = async {
+                match supervisor {
+                    Some(supervisor) => supervisor.start_for(fetching).await?,
+                    None => fetching.await,
+                }
+            };
+            let document = tokio::select! {
+                biased;
+                _ = signals.next() => return Ok(None),
+                document = fetching => document?,
+            };
+            profile = self.http.with_document(profile, &document)?;
+        }
+        let server = exposure.profile(profile).server(&self.service).map_err(http::problem)?;
+        Ok(Some(Box::new(|node| node.serve(server))))
     }
 
     fn tunnel(&self, address: Address) -> Result<Serve, Problem> {
-        if self.health.is_some() || self.allow_remote {
-            let flag = if self.allow_remote { "--allow-remote" } else { "--health" };
+        if let Some(flag) =
+            self.http.first_given().or_else(|| self.log.access_log.as_ref().map(|_| "--access-log"))
+        {
             return Err(Problem::usage(format!("{flag} applies only to HTTP, and {address} makes a tunnel"))
                 .hint("write the address as http://HOST:PORT, or remove the flag"));
         }

@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use self::http::HttpPort;
 use crate::{
-    hosted_node::{DrainArgs, HTTP_DRAIN_MAX, HostedNode, NodeSpec},
+    hosted_node::{AccessLogArgs, DrainArgs, HTTP_DRAIN_MAX, HostedNode, NodeSpec},
     parse::plain,
     process::Process,
 };
@@ -49,10 +49,15 @@ pub(crate) struct Args {
     /// `http://orders.mesh/`.
     #[arg(long, value_name = "PORT", value_parser = plain::parse)]
     http_proxy: Option<Address>,
+    /// Let that proxy connect to hosts outside .mesh, so that `http_proxy` and `https_proxy` can be set for everything.
+    #[arg(long, requires = "http_proxy")]
+    pass_through: bool,
     /// For HTTP: accept this name in the headers Host and Origin, besides loopback and .mesh; '*' accepts all. May
     /// be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     allow_host: Vec<String>,
+    #[command(flatten)]
+    log: AccessLogArgs,
     #[command(flatten)]
     drain: DrainArgs,
     #[command(flatten)]
@@ -94,6 +99,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     };
     let mut hosted = Box::pin(HostedNode::start(args.node.clone(), process, spec, output, configure)).await?;
     let (node, mut ports) = (hosted.node.clone(), Vec::new());
+    args.log.open(&node).await?;
     let proxy = args.allow_host.iter().fold(Proxy::new(&node), Proxy::allow_host);
     let reports = args.open(&node, &proxy, &mut ports).await;
     if reports.is_err() {
@@ -149,6 +155,9 @@ impl Args {
         if !has_http && !self.allow_host.is_empty() {
             return Err(Problem::usage("--allow-host applies only to HTTP").hint("remove it, or --protocol"));
         }
+        if !has_http && self.log.access_log.is_some() {
+            return Err(Problem::usage("--access-log applies only to HTTP").hint("remove it, or --protocol"));
+        }
         let is_name = |host: &str| !host.is_empty() && !host.contains([':', '/', '*', ' ']);
         let is_host = |host: &str| host == "*" || is_name(host) || host.parse::<std::net::IpAddr>().is_ok();
         match self.allow_host.iter().find(|host| !is_host(host)) {
@@ -192,6 +201,7 @@ impl Args {
                 Problem::usage(format!("--http-proxy cannot listen on {port}"))
                     .hint("write a port, or 127.0.0.1:PORT")
             })?;
+            let proxy = if self.pass_through { proxy.clone().pass_through() } else { proxy.clone() };
             let socket = proxy.listen(socket).await.map_err(|error| cannot_open(port, &error))?;
             let title = format!("the proxy for http://NAME.mesh (http_proxy=http://{socket})");
             reports.push(PortReport { tunnel: None, address: Address::tcp(socket).to_string(), title });

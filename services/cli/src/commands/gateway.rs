@@ -10,7 +10,7 @@ use qmesh_gateway::__cli::{GatewayArgs, parse_address};
 use qmesh_terminal::output::OutputFormat;
 
 use crate::{
-    hosted_node::{HostedNode, NodeSpec},
+    hosted_node::{AccessLogArgs, HostedNode, NodeSpec},
     process::Process,
 };
 
@@ -31,6 +31,8 @@ pub(crate) struct Args {
     #[arg(value_name = "ADDRESS", value_parser = parse_address)]
     address: Option<SocketAddr>,
     #[command(flatten)]
+    log: AccessLogArgs,
+    #[command(flatten)]
     gateway: GatewayArgs,
     #[command(flatten)]
     #[command(next_help_heading = "Node")]
@@ -42,11 +44,13 @@ pub(crate) struct Args {
 /// # Errors
 /// The node does not start, or its gateway does not open.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let Args { address, mut gateway, node } = args;
+    let Args { address, log, mut gateway, node } = args;
     gateway.gateway = address.or(gateway.gateway);
     if gateway.addresses().is_empty() {
         gateway.gateway = Some((Ipv4Addr::LOCALHOST, PORT).into());
     }
     let spec = NodeSpec { name: "gateway", services: &[], gateway: &gateway };
-    Box::pin(HostedNode::start(node, process, spec, output, |node| node)).await?.run().await
+    let hosted = Box::pin(HostedNode::start(node, process, spec, output, |node| node)).await?;
+    log.open(&hosted.node).await?;
+    hosted.run().await
 }

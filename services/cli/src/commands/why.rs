@@ -204,6 +204,7 @@ fn explain_choice(choice: &str) -> Option<&'static str> {
         }
         "spillover" => "load spilled over: a nearer instance had a queue, or was slow",
         "sample" => "the caller had not used this instance for a while, and measured its latency again",
+        "sticky" => "the request belongs to a sticky session",
         "batch" => "it was batched with other quick calls to this instance",
         _ => return None,
     })

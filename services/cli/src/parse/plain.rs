@@ -15,9 +15,9 @@ pub(crate) enum Server {
 /// # Errors
 /// The input is invalid. The message says what to write.
 pub(crate) fn parse_server(typed: &str) -> Result<Server, String> {
-    let url = typed.trim().to_ascii_lowercase();
-    if matches!(url.split_once("://"), Some(("http" | "https" | "h2c", _))) {
-        return url.parse().map(Server::Http).map_err(|error| error.to_string());
+    let scheme = typed.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+    if matches!(scheme.as_deref(), Some("http" | "https" | "h2c" | "h2" | "http+unix" | "h2c+unix")) {
+        return typed.trim().parse().map(Server::Http).map_err(|error| error.to_string());
     }
     parse(typed).map(Server::Tunnel).map_err(|advice| format!("{advice}; for HTTP, http://HOST:PORT"))
 }

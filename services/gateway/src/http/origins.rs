@@ -7,14 +7,14 @@ use http::{
     header::{
         ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
         ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
-        ACCESS_CONTROL_REQUEST_METHOD, HOST, HeaderName, ORIGIN, VARY,
+        ACCESS_CONTROL_REQUEST_METHOD, HOST, HeaderName, ORIGIN, REFERER, VARY,
     },
     uri::Authority,
 };
 use qmesh::Code;
 
 use crate::{
-    dispatch::status::Status,
+    dispatch::{access::Peer, status::Status},
     http::body::{self, Body},
 };
 
@@ -100,19 +100,38 @@ impl Origins {
         )))
     }
 
-    /// Like [`check`](Self::check), for a published HTTP service. Other sites may link to its pages, and its
-    /// own forms may hide their origin by a referrer policy.
+    /// Like [`check`](Self::check), for a published HTTP service, which has its own rules for other sites. A browser
+    /// presents a client certificate whatever page asks, and the application does not expect that. With one, other
+    /// sites may therefore only link to its pages.
     pub(crate) fn check_published<B>(
         &self,
         request: &Request<B>,
-        is_plaintext: bool,
+        peer: &Peer,
     ) -> Result<Option<HeaderValue>, Status> {
-        let has = |name, value| request.headers().get::<HeaderName>(name).is_some_and(|found| found == value);
+        let headers = request.headers();
+        let has = |name, value| headers.get::<HeaderName>(name).is_some_and(|found| found == value);
         let is_link = request.method() == Method::GET && has(SEC_FETCH_DEST, "document");
-        if is_link || (has(ORIGIN, "null") && has(SEC_FETCH_SITE, "same-origin")) {
-            return self.check_host(authority(request), is_plaintext).map(|()| None);
+        // A referrer policy hides the origin of a page's own forms.
+        let is_own_form = has(ORIGIN, "null") && has(SEC_FETCH_SITE, "same-origin");
+        if peer.certificate.is_some()
+            && !is_link
+            && !is_own_form
+            && !self.is_embedded_by_allowed_page(headers)
+        {
+            return self.check(request, peer.is_plaintext);
         }
-        self.check(request, is_plaintext)
+        self.check_host(authority(request), peer.is_plaintext)?;
+        Ok(headers
+            .get(ORIGIN)
+            .filter(|origin| self.origins.iter().any(|allowed| *origin == allowed))
+            .cloned())
+    }
+
+    /// Images, scripts and frames have no `Origin`.
+    fn is_embedded_by_allowed_page(&self, headers: &HeaderMap) -> bool {
+        let page = headers.get(REFERER).filter(|_| !headers.contains_key(ORIGIN));
+        let is_below = |origin: &String| page?.as_bytes().strip_prefix(origin.as_bytes())?.strip_prefix(b"/");
+        self.origins.iter().any(|origin| is_below(origin).is_some())
     }
 
     fn check_host(&self, authority: &str, is_plaintext: bool) -> Result<(), Status> {
@@ -192,6 +211,13 @@ pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response<Body>> {
     headers.insert(ACCESS_CONTROL_MAX_AGE, HeaderValue::from_static("7200"));
     headers.append(VARY, HeaderValue::from_static("access-control-request-headers"));
     Some(response)
+}
+
+/// Whether a published service has answered with its own CORS rules.
+pub(crate) fn has_own_rules<B>(response: &Response<B>, is_preflight: bool) -> bool {
+    let has = |name| response.headers().contains_key::<HeaderName>(name);
+    let allows_more = has(ACCESS_CONTROL_ALLOW_METHODS) || has(ACCESS_CONTROL_ALLOW_HEADERS);
+    has(ACCESS_CONTROL_ALLOW_ORIGIN) && (!is_preflight || (response.status().is_success() && allows_more))
 }
 
 /// Lets the pages of an allowed origin read a response.

@@ -23,6 +23,7 @@ use crate::{
         files::Files,
         origins::{self, Origins},
         publications::Publications,
+        trusted_proxies::TrustedProxies,
     },
     protocols::{
         browser::{self, Browser},
@@ -67,6 +68,7 @@ impl Router {
         origins: Arc<Origins>,
         files: Files,
         publications: Publications,
+        trusted_proxies: TrustedProxies,
     ) -> Self {
         let limiter = shared.connection_limiter(CONNECTION_BYTES);
         // A program may use its own small limit to make clients take turns.
@@ -82,7 +84,7 @@ impl Router {
             graphql: GraphQl::new(shared),
             browser: Browser::new(shared),
             yjs: Yjs::new(shared),
-            proxy: Proxy::new(shared, publications),
+            proxy: Proxy::new(shared, publications, trusted_proxies),
         }
     }
 
@@ -109,7 +111,7 @@ impl Router {
             return Box::pin(ready(file));
         }
         let checked = match published {
-            Some(_) => self.origins.check_published(&request, peer.is_plaintext),
+            Some(_) => self.origins.check_published(&request, peer),
             None => self.check(peer, &request),
         };
         let origin = match checked {
@@ -120,16 +122,13 @@ impl Router {
             peer: Arc::clone(peer),
             authorization: request.headers().get(AUTHORIZATION).cloned(),
         };
-        let serve = |request| match published {
-            Some((downstream, publication)) => {
-                self.proxy.serve(downstream, publication, auth, request).boxed()
-            }
-            None => self.serve(auth, request),
-        };
-        let Some(origin) = origin else { return serve(request) };
+        if let Some((downstream, publication)) = published {
+            return Box::pin(self.proxy.serve(downstream, publication, auth, origin, request));
+        }
+        let Some(origin) = origin else { return self.serve(auth, request) };
         let response = match origins::preflight(&request) {
             Some(response) => ready(response).boxed(),
-            None => serve(request),
+            None => self.serve(auth, request),
         };
         Box::pin(response.map(|mut response| {
             origins::add_cors_headers(origin, response.headers_mut());

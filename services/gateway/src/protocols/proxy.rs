@@ -6,7 +6,7 @@ use std::{net::IpAddr, num::NonZero, sync::Arc};
 
 use futures_util::FutureExt as _;
 use http::{
-    Request, Response, StatusCode,
+    HeaderValue, Request, Response, StatusCode,
     header::{ACCEPT, UPGRADE},
 };
 use http_body::Body as _;
@@ -15,11 +15,15 @@ use hyper::body::Incoming;
 use lru::LruCache;
 use parking_lot::Mutex;
 use qmesh::{Caller, Code, Failure, NodeId, Outcome, Reason};
-use qmesh_http::{Client, ClientStream, Connection, method_name, method_overrides, problem};
+use qmesh_http::{
+    AccessEntry, AccessLog, Client, ClientStream, Connection, MeshMethods, grpc_problem, is_grpc,
+    method_name, problem,
+};
 use qmesh_ingress::{Disclosure, Named, admission::route_of};
 use tokio::time::sleep;
 use tokio_util::either::Either;
 
+use self::head::Arrival;
 use crate::{
     dispatch::{
         access::{RequestAuth, is_token_parameter},
@@ -29,7 +33,9 @@ use crate::{
     },
     http::{
         body::{self, Body, BoxError},
+        origins,
         publications::{Publication, Publications},
+        trusted_proxies::TrustedProxies,
         websocket,
     },
 };
@@ -45,6 +51,8 @@ const CHECKED_PARAMETERS_MAX: usize = 3;
 pub(crate) struct Proxy {
     shared: Arc<Shared>,
     pub(crate) publications: Publications,
+    trusted_proxies: TrustedProxies,
+    log: Arc<AccessLog>,
     /// By service, and by the caller's id and name, because one key may have certificates for several names.
     clients: Mutex<LruCache<(String, NodeId, String), Client>>,
 }
@@ -60,7 +68,8 @@ struct Exchange {
     shared: Arc<Shared>,
     named: Named,
     service: String,
-    method: &'static str,
+    client: Client,
+    methods: MeshMethods,
     /// The status code to count. `None` is success.
     code: Mutex<Option<Code>>,
     slots: Mutex<Slots>,
@@ -75,8 +84,13 @@ struct Slots {
 }
 
 impl Proxy {
-    pub(crate) fn new(shared: &Arc<Shared>, publications: Publications) -> Self {
-        Self { shared: Arc::clone(shared), publications, clients: Mutex::new(LruCache::new(CLIENTS_MAX)) }
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        publications: Publications,
+        trusted_proxies: TrustedProxies,
+    ) -> Self {
+        let (log, clients) = (AccessLog::of(&shared.node), Mutex::new(LruCache::new(CLIENTS_MAX)));
+        Self { shared: Arc::clone(shared), publications, trusted_proxies, log, clients }
     }
 
     /// Wraps a stream as [`Connection::new`] does, unless nothing is published.
@@ -93,15 +107,72 @@ impl Proxy {
         (Some(Downstream { connection, address: address.to_canonical() }), Either::Right(stream))
     }
 
-    /// Serves one request. Dropping the future or the response body cancels it.
+    /// Serves one request. Dropping the future or the response body cancels it. For an allowed `origin`, the gateway
+    /// answers CORS if the service does not.
     pub(crate) async fn serve(
         &self,
         Downstream { connection, address }: &Downstream,
         publication: &Publication,
-        mut auth: RequestAuth,
+        auth: RequestAuth,
+        origin: Option<HeaderValue>,
         mut request: Request<Incoming>,
     ) -> Response<Body> {
-        let failed = |failure| problem(&failure).map(|body| body.map_err(BoxError::from).boxed_unsync());
+        let arrival = Arrival {
+            client: self.trusted_proxies.client(*address, request.headers()),
+            is_plaintext: auth.peer.is_plaintext,
+            is_from_trusted_proxy: self.trusted_proxies.contain(*address),
+        };
+        let entry = self.log.begin(&self.shared.node, &request, Some(arrival.client));
+        if let Some(entry) = &entry {
+            entry.set_service(&publication.service);
+            request.extensions_mut().insert(entry.clone());
+        }
+        if let Some(prefix) = publication.prefix() {
+            head::strip_prefix(request.uri_mut(), prefix);
+        }
+        let preflight = origin.as_ref().and_then(|_| origins::preflight(&request));
+        let mut response =
+            if preflight.is_none() || self.may_preflight(&publication.service, &auth, &mut request).await {
+                self.pass(connection, publication, auth, arrival, request).await
+            } else {
+                body::empty(StatusCode::NO_CONTENT)
+            };
+        if let Some(origin) = origin.filter(|_| !origins::has_own_rules(&response, preflight.is_some())) {
+            response = preflight.unwrap_or(response);
+            origins::add_cors_headers(origin, response.headers_mut());
+        }
+        let Some(entry) = entry else { return response };
+        entry.set_response(response.status(), response.headers());
+        response.map(|body| {
+            body.inspect_frame(move |frame| {
+                entry.add_bytes(frame.data_ref().map_or(0, bytes::Buf::remaining))
+            })
+            .boxed_unsync()
+        })
+    }
+
+    /// Whether the rules let a preflight reach the service. It has no token, so a refusal is nothing to report.
+    async fn may_preflight(
+        &self,
+        service: &str,
+        auth: &RequestAuth,
+        request: &mut Request<Incoming>,
+    ) -> bool {
+        let Ok(Named { caller, .. }) = self.shared.identify(&auth.peer) else { return false };
+        let methods = self.client(service, &caller).restrict(request).await;
+        methods.iter().all(|method| self.shared.allows_named(&caller, service, method))
+    }
+
+    async fn pass(
+        &self,
+        connection: &Connection,
+        publication: &Publication,
+        mut auth: RequestAuth,
+        arrival: Arrival,
+        mut request: Request<Incoming>,
+    ) -> Response<Body> {
+        let render = if is_grpc(request.headers()) { grpc_problem } else { problem };
+        let failed = |failure| render(&failure).map(|body| body.map_err(BoxError::from).boxed_unsync());
         if let Err(failure) = connection.check(&request) {
             self.shared.counters.count_refused_request();
             return failed(failure);
@@ -109,7 +180,7 @@ impl Proxy {
         // If the gateway asks for no proof, a bearer token is the application's.
         let owns_tokens = self.shared.callers.asks_for_proof();
         auth.authorization.take_if(|_| !owns_tokens);
-        let exchange = match self.admit(&publication.service, &auth, &request).await {
+        let exchange = match self.admit(&publication.service, &auth, &mut request).await {
             Ok(exchange) => Arc::new(exchange),
             Err(status) => {
                 body::discard(request.into_body()).await;
@@ -118,12 +189,8 @@ impl Proxy {
         };
         head::set_authorization(request.headers_mut(), owns_tokens);
         head::limit_timeout(request.headers_mut(), self.shared.limits.call_time);
-        head::set_forwarded(&mut request, *address, auth.peer.is_plaintext, publication.prefix());
-        if let Some(prefix) = publication.prefix() {
-            head::strip_prefix(request.uri_mut(), prefix);
-        }
-        let client = self.client(&publication.service, &exchange.named.caller);
-        let forwarded = Box::pin(exchange.forward(connection, &client, request)).await;
+        head::set_forwarded(&mut request, arrival, publication.prefix());
+        let forwarded = Box::pin(exchange.forward(connection, request)).await;
         forwarded.unwrap_or_else(|failure| failed(exchange.fail(failure)))
     }
 
@@ -131,17 +198,27 @@ impl Proxy {
         &self,
         service: &str,
         auth: &RequestAuth,
-        request: &Request<Incoming>,
+        request: &mut Request<Incoming>,
     ) -> Result<Exchange, Status> {
+        let named = self.shared.authenticate(auth, None).await?;
+        if let Some(entry) = request.extensions().get::<AccessEntry>() {
+            entry.set_caller(&named.caller);
+        }
+        if !self.shared.catalog.has_endpoint(service) {
+            // This waits only while the node still discovers its peers.
+            let _checked_below = self.shared.catalog.service(service).await;
+        }
+        let client = self.client(service, &named.caller);
         let exchange = Exchange {
-            named: self.shared.authenticate(auth, None).await?,
+            methods: client.restrict(request).await,
+            named,
             shared: Arc::clone(&self.shared),
             service: service.to_owned(),
-            method: method_name(request.method()),
+            client,
             code: Mutex::new(Some(Code::Cancelled)),
             slots: Mutex::default(),
         };
-        let admitted = exchange.check(request).await.and_then(|()| exchange.reserve(request));
+        let admitted = exchange.check(request).and_then(|()| exchange.reserve(request));
         admitted.inspect_err(|status| *exchange.code.lock() = Some(status.code)).map(|()| exchange)
     }
 
@@ -157,11 +234,11 @@ impl Proxy {
 // === impl Exchange ===
 
 impl Exchange {
-    async fn check(&self, request: &Request<Incoming>) -> Result<(), Status> {
-        let Self { shared, named, service, method, .. } = self;
-        shared.check_rules(&named.caller, service, method)?;
-        method_overrides(request.headers())
-            .try_for_each(|it| shared.check_rules(&named.caller, service, it))?;
+    fn check(&self, request: &Request<Incoming>) -> Result<(), Status> {
+        let Self { shared, named, service, methods, .. } = self;
+        // Without an instance, the request's route is unknown, and so is the rule for it.
+        shared.check_offered(service)?;
+        methods.iter().try_for_each(|method| shared.check_rules(&named.caller, service, method))?;
         let parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
         let mut tokens = parameters.filter(|(name, _)| is_token_parameter(name)).enumerate();
         if tokens.any(|(index, (_, token))| {
@@ -169,11 +246,7 @@ impl Exchange {
         }) {
             return Err(Status::token_in_url());
         }
-        if !shared.catalog.has_endpoint(service) {
-            // This waits only while the node still discovers its peers.
-            let _checked_below = shared.catalog.service(service).await;
-        }
-        shared.check_offered(service)
+        Ok(())
     }
 
     /// Reserves what the request is known to need, so that a limit rejects it before it runs.
@@ -190,7 +263,10 @@ impl Exchange {
             slots.stream = Some(self.shared.reserve_stream(&self.named.caller)?);
         } else {
             let names = route_of(request.uri().path());
-            slots.call = Some(self.shared.reserve_call(names.chain([self.service.as_str(), self.method]))?);
+            slots.call = Some(
+                self.shared
+                    .reserve_call(names.chain([self.service.as_str(), method_name(request.method())]))?,
+            );
         }
         Ok(())
     }
@@ -198,12 +274,11 @@ impl Exchange {
     async fn forward(
         self: &Arc<Self>,
         connection: &Connection,
-        client: &Client,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Failure> {
         let response = tokio::select! {
             biased;
-            response = connection.forward(client, request, Arc::clone(self).cut()) => response,
+            response = connection.forward(&self.client, request, Arc::clone(self).cut()) => response,
             failure = Arc::clone(self).cut() => return Err(failure),
             // A slow request must not keep a slot that all callers share.
             Err(failure) = sleep(self.shared.limits.body_time).map(|()| self.count_as_stream()) => return Err(failure),
@@ -237,7 +312,8 @@ impl Exchange {
 
     /// Resolves when the exchange must be aborted. An upgraded connection would otherwise outlive its port.
     async fn cut(self: Arc<Self>) -> Failure {
-        let (Self { shared, named, service, method, .. }, validity) = (&*self, self.named.validity());
+        let (Self { shared, named, service, methods, .. }, validity) = (&*self, self.named.validity());
+        let method = methods.iter().next().unwrap_or_default();
         let aborted =
             shared.closed.run_until_cancelled(shared.abort_reason(&named.caller, &validity, service, method));
         let closed = || Failure::new(Outcome::Unknown, Reason::Unavailable, "the gateway has closed");

@@ -11,15 +11,15 @@ use std::{
 
 use axum::{Router, body::Body, extract::Request, response::Response};
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{future::join_all, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use qmesh::{
     Failure, Sender,
-    policy::{Change, Policy},
+    policy::{CanaryState, Change, Policy},
     testing::Mesh,
 };
-use qmesh_http::{Client, HttpServer};
+use qmesh_http::{Client, HttpServer, Profile};
 use qmesh_ingress::budget::Budget;
 use qmesh_test_support::wait::within;
 use tokio::{
@@ -61,6 +61,10 @@ pub(crate) fn web(router: Router) -> HttpServer {
     qmesh_http::server("web", router).unwrap()
 }
 
+pub(crate) fn web_with(router: Router, profile: Profile) -> HttpServer {
+    qmesh_http::server_with("web", router, profile).unwrap()
+}
+
 /// Streams each request's body back.
 pub(crate) fn echo() -> Router {
     Router::new().fallback(async |body: Body| body)
@@ -81,6 +85,39 @@ pub(crate) fn post(body: impl Into<Body>) -> Request {
 /// Returns the whole body of the response.
 pub(crate) async fn fetch(client: &Client, request: Request) -> Result<Bytes, Failure> {
     soon(async { client.send(request).await?.into_body().bytes(usize::MAX).await }).await
+}
+
+/// Returns the status of the response, once its body has ended.
+pub(crate) async fn status(client: &Client, request: Request) -> u16 {
+    let response = soon(client.send(request)).await.unwrap_or_else(|failure| qmesh_http::problem(&failure));
+    let status = response.status().as_u16();
+    soon(response.into_body().bytes(usize::MAX)).await.unwrap();
+    status
+}
+
+/// An empty response. With a `grpc_status`, it is gRPC's form that has only trailers.
+pub(crate) fn response(status: u16, grpc_status: &str) -> Response {
+    let mut response = Response::builder().status(status);
+    if !grpc_status.is_empty() {
+        response = response.header("content-type", "application/grpc").header("grpc-status", grpc_status);
+    }
+    response.body(Body::empty()).unwrap()
+}
+
+/// Makes version 2 a canary, and sends requests until there is a verdict.
+pub(crate) async fn judge(mesh: &Mesh) -> CanaryState {
+    let canary = r#"{ version = "2", steps = [50], hold = "2s", tolerance = 5 }"#;
+    apply(mesh, &format!("[service.web]\ncanary = {canary}")).await;
+    let client = client(mesh, CALLER);
+    for _ in 0..30 {
+        join_all((0..100).map(|_| status(&client, post("")))).await;
+        sleep(SECOND).await;
+        let state = mesh.node(CALLER).policy_status().await.canaries[0].state;
+        if matches!(state, CanaryState::Aborted | CanaryState::Promoted) {
+            return state;
+        }
+    }
+    CanaryState::Running
 }
 
 /// Fails a test that would hang.

@@ -3,6 +3,7 @@
 #![cfg(test)]
 
 mod bodies;
+mod defaults;
 mod drains;
 mod failures;
 mod fixture;
@@ -10,4 +11,6 @@ mod limits;
 mod policy;
 mod proxy;
 mod requests;
+mod routes;
+mod sticky;
 mod traces;

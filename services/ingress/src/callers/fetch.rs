@@ -20,6 +20,7 @@ use tokio::{
 };
 
 use super::{error::CallersError, rejection::Quoted};
+use crate::roots::web_connector;
 
 /// Timeout for fetching a key set, including discovery.
 const FETCH_TIME_MAX: Duration = Duration::from_secs(5);
@@ -72,7 +73,7 @@ impl Remote {
             }
         };
         let url = url.map_err(CallersError)?;
-        let connector = connector(authorities)
+        let connector = web_connector(authorities, ALPN)
             .map_err(|why| CallersError(format!("the CA certificates for the issuer are invalid: {why}")))?;
         Ok(Self { url, issuer, connector, proxy })
     }
@@ -116,20 +117,6 @@ impl fmt::Display for Remote {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.url.fmt(f)
     }
-}
-
-fn connector(authorities: Option<&str>) -> io::Result<WebConnector> {
-    if authorities.is_none() {
-        let system = rustls_native_certs::load_native_certs();
-        for error in &system.errors {
-            tracing::warn!(target: "qmesh::callers", %error, "a system root certificate cannot be read");
-        }
-        if !system.certs.is_empty() {
-            return WebConnector::with_roots(&system.certs, ALPN);
-        }
-    }
-    // Minimal container images have no root certificates. The connector then uses Mozilla's.
-    WebConnector::new(authorities, ALPN)
 }
 
 /// Reads the key set's URL from a discovery document. `is_tls` is whether the document came over TLS.

@@ -26,6 +26,7 @@ use crate::{
 /// | `id/6mrhyw…` | the node or client with this full id, as `qmesh nodes` shows it |
 /// | `*` | as a caller: every member of the mesh; as a call: every method |
 /// | `shop.Cart/*`, `shop.*/list` | service methods, named as in the trait |
+/// | `web/get`, `web/order`, `web/get:order` | the [submethod](crate::Server::submethods) `get:order` |
 ///
 /// ```
 /// use qmesh::Rules;

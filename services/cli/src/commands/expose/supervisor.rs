@@ -5,6 +5,7 @@ use std::{
     env,
     ffi::OsString,
     io,
+    path::Path,
     process::{ExitCode, Stdio},
     time::Duration,
 };
@@ -40,10 +41,9 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    /// Returns `None` for an empty command. Call it before the node starts, which would list any server at the address.
-    pub(super) async fn of(words: &[OsString], server: Server) -> Result<Option<Self>, Problem> {
-        let Some((program, arguments)) = words.split_first() else { return Ok(None) };
-        check_vacant(&server).await?;
+    /// Returns `None` for an empty command.
+    pub(super) fn of(words: &[OsString], server: Server) -> Option<Self> {
+        let (program, arguments) = words.split_first()?;
         let mut command = executable::command(program);
         command.args(arguments).stdin(Stdio::null()).stdout(io::stderr());
         for (name, _) in env::vars_os() {
@@ -55,7 +55,22 @@ impl Supervisor {
             }
         }
         command.envs(host_and_port(&server).map(|(_, port)| ("PORT", port.to_string())));
-        Ok(Some(Self { command, server, running: None }))
+        Some(Self { command, server, running: None })
+    }
+
+    /// Call it before the node starts, which would list any server at the address.
+    pub(super) async fn check_address(&self) -> Result<(), Problem> {
+        if self.running.is_some() { Ok(()) } else { check_vacant(&self.server).await }
+    }
+
+    /// Starts the server before the node, for `work` that needs it. Fails if it exits meanwhile.
+    pub(super) async fn start_for<T>(&mut self, work: impl Future<Output = T>) -> anyhow::Result<T> {
+        self.check_address().await?;
+        tokio::select! {
+            biased;
+            status = self.start()?.leader.wait() => anyhow::bail!("the server has ended during its start: {}", status?),
+            done = work => Ok(done),
+        }
     }
 
     /// Runs the server until a signal arrives. Then drains the node, and stops the server.
@@ -76,7 +91,9 @@ impl Supervisor {
     }
 
     async fn serve(&mut self, node: &mut HostedNode, service: String) -> anyhow::Result<()> {
-        self.start()?;
+        if self.running.is_none() {
+            self.start()?;
+        }
         let subject = format!("the server of {service}");
         let restarts = Restarts::new(NodeRef::from(&node.node), "expose/server".to_owned(), service, subject);
         node.announce()?;
@@ -110,14 +127,14 @@ impl Supervisor {
             let delay = restarts.record_failure("the server", &why);
             self.stop(ABORT_GRACE).await?;
             sleep(delay).await;
-            if let Err(problem) = check_vacant(&self.server).await.and_then(|()| self.start()) {
+            if let Err(problem) = check_vacant(&self.server).await.and_then(|()| self.start().map(drop)) {
                 why = problem.to_string();
             }
         }
     }
 
     /// Messages omit the arguments, which may be secret.
-    fn start(&mut self) -> Result<(), Problem> {
+    fn start(&mut self) -> Result<&mut ProcessGroup, Problem> {
         let group = self.running.insert(ProcessGroup::spawn(&mut self.command).map_err(|error| {
             Problem::usage(format!("cannot start {}: {error}", self.command.as_std().get_program().display()))
                 .hint(if cfg!(windows) {
@@ -132,7 +149,7 @@ impl Supervisor {
             tracing::warn!(target: "qmesh::cli", %error, "cannot run /bin/sh: the server stays if qmesh is killed");
         }
         tracing::info!(target: "qmesh::cli", pid = group.leader.id(), "the server has started");
-        Ok(())
+        Ok(group)
     }
 
     /// Cancel safe.
@@ -148,12 +165,10 @@ impl Supervisor {
 /// Fails if a server already accepts connections at the address, since it would pass the health checks.
 async fn check_vacant(server: &Server) -> Result<(), Problem> {
     let accepts = async {
-        match (server, host_and_port(server)) {
-            (_, Some(address)) => TcpStream::connect(address).await.is_ok(),
+        match (host_and_port(server), unix_path(server)) {
+            (Some(address), _) => TcpStream::connect(address).await.is_ok(),
             #[cfg(unix)]
-            (Server::Tunnel(qmesh::Address::Unix(path)), _) => {
-                tokio::net::UnixStream::connect(path).await.is_ok()
-            }
+            (_, Some(path)) => tokio::net::UnixStream::connect(path).await.is_ok(),
             _ => false,
         }
     };
@@ -166,7 +181,15 @@ async fn check_vacant(server: &Server) -> Result<(), Problem> {
 
 fn host_and_port(server: &Server) -> Option<(&str, u16)> {
     match server {
-        Server::Http(url) => Some((url.host(), url.port())),
+        Server::Http(url) => url.unix_path().is_none().then(|| (url.host(), url.port())),
         Server::Tunnel(address) => address.host_and_port(),
+    }
+}
+
+fn unix_path(server: &Server) -> Option<&Path> {
+    match server {
+        Server::Http(url) => url.unix_path(),
+        Server::Tunnel(qmesh::Address::Unix(path)) => Some(Path::new(path)),
+        Server::Tunnel(_) => None,
     }
 }

@@ -5,7 +5,7 @@
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
 
-use std::{pin::pin, time::Duration};
+use std::pin::pin;
 
 use bytes::Bytes;
 use connectrpc::{
@@ -16,6 +16,7 @@ use futures_util::{future::BoxFuture, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header::CONTENT_TYPE, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
+use qmesh_ingress::headers::parse_grpc_timeout;
 use qmesh_ingress::{Named, budget::Account};
 use tokio::time::{Instant, timeout_at};
 
@@ -29,7 +30,7 @@ use crate::http::body::{Body, UNCHARGED_DATA_BYTES_MAX};
 const ENCODING: HeaderName = HeaderName::from_static(super::dispatch::ENCODING);
 const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+const TIMEOUT: HeaderName = HeaderName::from_static(qmesh_ingress::headers::GRPC_TIMEOUT);
 
 /// Recognizes common unary requests.
 pub(super) struct Unary {
@@ -74,7 +75,7 @@ impl Unary {
             return None;
         }
         let deadline = match headers.get(TIMEOUT) {
-            Some(timeout) => Some(Instant::now().checked_add(parse_timeout(timeout.as_bytes())?)?),
+            Some(timeout) => Some(Instant::now().checked_add(parse_grpc_timeout(timeout.as_bytes())?)?),
             None => None,
         };
         let accepted = headers.get(ACCEPT_ENCODING).and_then(|names| names.to_str().ok());
@@ -157,36 +158,4 @@ fn only_message(body: &Bytes) -> Option<Bytes> {
     let (&[kind, length @ ..], message) = body.split_first_chunk::<HEADER_SIZE>()?;
     let is_whole = u32::try_from(message.len()) == Ok(u32::from_be_bytes(length));
     (kind == flags::DATA && is_whole).then(|| body.slice(HEADER_SIZE..))
-}
-
-/// Parses `grpc-timeout`: up to eight digits, and a unit.
-fn parse_timeout(text: &[u8]) -> Option<Duration> {
-    let (unit, digits) = text.split_last().filter(|(_, digits)| digits.len() <= 8)?;
-    let number = str::from_utf8(digits).ok()?.parse().ok()?;
-    Some(match unit {
-        b'H' => Duration::from_hours(number),
-        b'M' => Duration::from_mins(number),
-        b'S' => Duration::from_secs(number),
-        b'm' => Duration::from_millis(number),
-        b'u' => Duration::from_micros(number),
-        b'n' => Duration::from_nanos(number),
-        _ => return None,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_timeout_has_up_to_eight_digits_and_a_unit() {
-        let valid =
-            [("2H", 7_200_000), ("2M", 120_000), ("2S", 2000), ("2m", 2), ("2000u", 2), ("02000000n", 2)];
-        for (text, millis) in valid {
-            assert_eq!(parse_timeout(text.as_bytes()), Some(Duration::from_millis(millis)), "{text}");
-        }
-        for text in ["", "S", "2", "2s", "-2S", "2 S", "123456789n"] {
-            assert_eq!(parse_timeout(text.as_bytes()), None, "{text}");
-        }
-    }
 }

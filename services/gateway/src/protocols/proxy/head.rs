@@ -7,7 +7,9 @@ use http::{
     header::{AUTHORIZATION, CONNECTION, Entry},
 };
 use qmesh_http::is_forwarding_header;
-use qmesh_ingress::headers::{SERVER_AUTHORIZATION, TIMEOUT, parse_timeout};
+use qmesh_ingress::headers::{
+    GRPC_TIMEOUT, SERVER_AUTHORIZATION, TIMEOUT, parse_grpc_timeout, parse_timeout,
+};
 
 use crate::{dispatch::access::bearer, http::origins};
 
@@ -22,25 +24,39 @@ pub(super) fn set_authorization(headers: &mut HeaderMap, owns_tokens: bool) {
 }
 
 pub(super) fn limit_timeout(headers: &mut HeaderMap, limit: Duration) {
-    if let Some(value) = headers.get_mut(TIMEOUT)
-        && value.to_str().ok().and_then(parse_timeout).is_some_and(|timeout| timeout > limit)
-    {
-        *value = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).into();
+    let timeout = match headers.get(TIMEOUT) {
+        Some(own) => own.to_str().ok().and_then(parse_timeout),
+        None => headers.get(GRPC_TIMEOUT).and_then(|it| parse_grpc_timeout(it.as_bytes())),
+    };
+    if timeout.is_some_and(|timeout| timeout > limit) {
+        headers.insert(TIMEOUT, u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).into());
     }
 }
 
-/// Replaces what the client claims about the request's way with what the gateway has seen.
-pub(super) fn set_forwarded<B>(
-    request: &mut Request<B>,
-    client: IpAddr,
-    is_plaintext: bool,
-    prefix: Option<&str>,
-) {
+/// How a request has reached the gateway.
+#[derive(Clone, Copy)]
+pub(super) struct Arrival {
+    pub(super) client: IpAddr,
+    pub(super) is_plaintext: bool,
+    pub(super) is_from_trusted_proxy: bool,
+}
+
+/// Replaces what the client claims about the request's way with what the gateway or a trusted proxy has seen.
+pub(super) fn set_forwarded<B>(request: &mut Request<B>, arrival: Arrival, prefix: Option<&str>) {
+    // A proxy that appends leaves the client's own claims at the front.
+    let told = |name| {
+        let last =
+            request.headers().get_all(name).iter().next_back().filter(|_| arrival.is_from_trusted_proxy)?;
+        last.to_str().ok()?.rsplit(',').next().map(str::trim).filter(|it| !it.is_empty())
+    };
+    let own_scheme = if arrival.is_plaintext { "http" } else { "https" };
+    let outer_prefix = told("x-forwarded-prefix").unwrap_or_default().trim_end_matches('/');
     let seen = [
-        ("x-forwarded-for", &*client.to_string()),
-        ("x-forwarded-proto", if is_plaintext { "http" } else { "https" }),
-        ("x-forwarded-host", origins::authority(request)),
-        ("x-forwarded-prefix", prefix.unwrap_or_default()),
+        ("x-forwarded-for", &*arrival.client.to_string()),
+        ("x-forwarded-proto", told("x-forwarded-proto").unwrap_or(own_scheme)),
+        ("x-forwarded-host", told("x-forwarded-host").unwrap_or_else(|| origins::authority(request))),
+        ("x-forwarded-port", told("x-forwarded-port").unwrap_or_default()),
+        ("x-forwarded-prefix", &[outer_prefix, prefix.unwrap_or_default()].concat()),
     ]
     .map(|(name, value)| HeaderValue::from_str(value).ok().filter(|it| !it.is_empty()).map(|it| (name, it)));
     let headers = request.headers_mut();

@@ -35,7 +35,7 @@ impl Rules {
         let is_unmatched = |pattern: &&CallPattern| {
             !served.iter().any(|ServedMethods { service, methods }| {
                 pattern.service.matches(service)
-                    && methods.iter().any(|method| pattern.method.matches(method))
+                    && methods.iter().any(|method| pattern.matches_method(method))
             })
         };
         let find_service = |pattern: &'a CallPattern| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use connectrpc::envelope::{Envelope, flags};
 
-use super::{only_message, parse_timeout};
+use super::{only_message, parse_grpc_timeout};
 
 /// Reads the bytes as a request body, and as the value of `grpc-timeout`.
 ///
@@ -16,5 +16,5 @@ pub fn gateway_unary(bytes: &[u8]) {
     let envelope = Envelope::decode(&mut rest).ok().flatten();
     let expected = envelope.filter(|envelope| envelope.flags == flags::DATA && rest.is_empty());
     assert_eq!(only_message(&Bytes::copy_from_slice(bytes)), expected.map(|envelope| envelope.data));
-    assert!(parse_timeout(bytes).is_none_or(|timeout| timeout < Duration::from_hours(100_000_000)));
+    assert!(parse_grpc_timeout(bytes).is_none_or(|timeout| timeout < Duration::from_hours(100_000_000)));
 }
