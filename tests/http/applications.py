@@ -109,8 +109,6 @@ def check_deploy(here: Web, browser: Browser, port: int, deployments: list[Deplo
 def check_other_sites(here: Web, browser: Browser, port: int) -> None:
     """The application's own rules decide. The gateway answers for a listed origin only if the application does not."""
     page, app = browser.new_context(ignore_https_errors=True).new_page(), f"https://chat.test:{port}"
-    content = f'<script src="{app}/socket.io/socket.io.js"></script><form method="post" action="{app}/saml"><button>Go</button></form>'
-    page.route("**/other-site", lambda route: route.fulfill(body=content, content_type="text/html"))
     for site, expected in {"listed": [True, True], "partner": [True, False], "unknown": [False, False]}.items():
         page.goto(f"https://{site}.test:{port}/other-site")
         here.expect(page.evaluate("typeof io") == "function", f"a page of {site} cannot load a script")
@@ -137,7 +135,8 @@ def main() -> None:
         run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=test", "-out", pem, "-keyout", f"{pem}.key")
         here.node(
             *("gateway", str(port), "--without-proof", "anonymous", "--gateway-allow", "site/*,chat/*", "--access-log", "access.log"),
-            *("--gateway-http", "site=shop.test,chat=chat.test", "--gateway-origin", f"https://listed.test:{port}"),
+            *("--gateway-http", "site=shop.test,chat=chat.test,chat=listed.test,chat=partner.test,chat=unknown.test"),
+            *( "--gateway-origin", f"https://listed.test:{port}"),
             *("--gateway-cert", pem, "--gateway-key", f"{pem}.key"),
         )
         deployments = [Deployment(here, "site", lambda number: django(here, number)), Deployment(here, "chat", chat)]

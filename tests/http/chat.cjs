@@ -18,6 +18,10 @@ app.use("/api", (request, response, next) => {
 app.post("/api", (_, response) => response.json("posted"));
 app.post("/without-cors", (_, response) => response.json("posted"));
 app.post("/saml", (_, response) => response.send("<h1>Welcome</h1>"));
+app.get("/other-site", (request, response) => {
+  const own = `https://chat.test:${Number(request.host.split(":")[1])}`;
+  response.send(`<script src="${own}/socket.io/socket.io.js"></script><form method="post" action="${own}/saml"><button>Go</button></form>`);
+});
 app.get("/", (_, response) => response.send('<!doctype html><script src="/socket.io/socket.io.js"></script>'));
 
 const server = http.createServer(app).listen(process.env.PORT, "127.0.0.1");

@@ -62,6 +62,7 @@ def check_openapi(here: Web) -> None:
     here.expect(statuses == [200, 200, 403, 403], f"under the policy: {statuses}")
     traces = json.dumps(here.query("trace", "--all", "--service", "orders"))
     here.expect("get:get_order" in traces, f"the traces lack the route: {traces}")
+    here.expect("get:get_order" in json.dumps(here.query("services", "orders")), "the routes are not listed")
     wrong = refusal(here, "expose", f"http://127.0.0.1:{server}", "--as", "other", "--openapi", "/missing.json")
     here.expect("404" in wrong and "--openapi-file" in wrong, f"a missing document: {wrong}")
     node.terminate()
@@ -69,6 +70,15 @@ def check_openapi(here: Web) -> None:
     logged = [(it["route"], it["path"], it["status"], it["caller"], it["client"]) for it in lines(here, "server.log.json")]
     wanted = [("get_order", "/orders/7", 200, "client/anonymous", "127.0.0.1"), (None, "/docs", 200, "node/to-orders", None)]
     here.expect(all(line in logged for line in wanted), f"the access log: {logged}")
+
+
+def check_drain(here: Web) -> None:
+    """Each instance is the last one with its routes."""
+    servers = [here.express(), here.express()]
+    for server in servers:
+        here.member(server, "changing", "--route", f"r{server}=/echo")
+    wait("both instances", lambda: any(it["name"] == "changing" and len(it["nodes"]) == 2 for it in here.query("services")))
+    run(*here.command("drain", f"changing-{servers[0]}"))
 
 
 def check_tls(here: Web) -> None:
@@ -107,6 +117,18 @@ def check_proxies(here: Web) -> None:
     here.expect("get:greet" in json.dumps(here.query("trace", "--all", "--service", "echo")), "the YAML document has given no route")
     processes = [{through("127.0.0.2", f"192.0.2.{client}", "/work", "-w", "%header{x-process}") for _ in range(4)} for client in range(16)]
     here.expect(Counter(map(len, processes)) == {1: 16} and len(set().union(*processes)) == 2, f"by address: {processes}")
+
+
+def check_client_certificate(here: Web) -> None:
+    """A browser presents its certificate for any page, so other sites stay restricted."""
+    port, listed = free_port(), "https://listed.test"
+    subprocess.run(here.command("ca", "issue", "ada", "--client"), cwd=here.folder, check=True, capture_output=True)
+    here.node("gateway", str(port), "--gateway-http", "echo=/app", "--gateway-allow", "echo/*", "--gateway-origin", listed)
+    curl = ["curl", "-sk", "--noproxy", "*", "--cert", f"{here.folder}/ada/ada.pem", "-o", "/dev/null", "-w", "%{http_code}", f"https://127.0.0.1:{port}/app/"]
+    wait("the service", lambda: run(*curl) == "200")
+    pages = ["Origin: https://other.test", "Referer: https://other.test/", f"Referer: {listed}.example/", f"Origin: {listed}", f"Referer: {listed}/"]
+    statuses = [run(*curl, "-H", "Sec-Fetch-Site: cross-site", "-H", page) for page in pages]
+    here.expect(statuses == ["403", "403", "403", "200", "200"], f"other sites with a client certificate: {statuses}")
 
 
 def check_grpc(here: Web) -> None:
@@ -155,7 +177,7 @@ def check_refusals(here: Web) -> None:
 
 def main() -> None:
     with web() as here:
-        for check in (check_openapi, check_tls, check_proxies, check_grpc, check_other_hosts, check_refusals):
+        for check in (check_openapi, check_drain, check_tls, check_proxies, check_client_certificate, check_grpc, check_other_hosts, check_refusals):
             check(here)
 
 

@@ -12,9 +12,11 @@ use crate::{
         query::{Answer, Query},
         questions,
     },
-    description::Description,
+    description::{Description, MethodDescription},
     node::{NodeInner, offers},
+    report::MethodInfo,
     telemetry::MethodName,
+    time::duration::millis,
 };
 
 /// Maximum endpoints to query in turn for a description before `describe` fails.
@@ -37,6 +39,31 @@ pub(crate) async fn describe(
         }
     }
     Ok(description)
+}
+
+/// Lists the methods of a service. One that speaks no JSON, such as an HTTP service, has them only in its description.
+pub(crate) async fn methods(
+    node: &Arc<NodeInner>,
+    service: &str,
+    wait_max: Duration,
+) -> Result<Vec<MethodInfo>, Failure> {
+    let description = match client::methods(node, service, wait_max).await {
+        Err(failure) if failure.reason() == Reason::UnknownCodec => fetch(node, service, wait_max).await?,
+        listed => return listed,
+    };
+    let info = |method: MethodDescription| MethodInfo {
+        timeout_ms: client::defaults_of(&node.policy(), service, &method.name)
+            .timeout
+            .map(|it| millis(it.value)),
+        service: service.to_owned(),
+        name: method.name,
+        signature: method.signature,
+        one_way: method.one_way,
+        idempotent: method.idempotent,
+        upload: method.upload.is_some(),
+        download: method.download,
+    };
+    Ok(description.methods.into_iter().map(info).collect())
 }
 
 async fn fetch(node: &Arc<NodeInner>, service: &str, wait_max: Duration) -> Result<Description, Failure> {

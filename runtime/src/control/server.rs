@@ -111,7 +111,7 @@ impl ControlHandler for ControlServer {
 pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, query: Query) -> Answer {
     match query {
         Query::Methods { service, timeout_ms } => {
-            match client::methods(node, &service, query::timeout(timeout_ms)).await {
+            match describe::methods(node, &service, query::timeout(timeout_ms)).await {
                 Ok(methods) => Answer::Methods(methods),
                 Err(failure) => Answer::Failed(failure.of(&service, "")),
             }

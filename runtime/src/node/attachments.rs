@@ -90,6 +90,7 @@ impl NodeInner {
     ) -> Work {
         let (items, mut cut) = self.attachments.take(&String::from_utf8_lossy(token));
         let (streams, pace) = (link.add_streaming_call(), link.stream_pace(&self.config().limits));
+        pace.as_ref().inspect(|pace| pace.record_attachment());
         let drain = Arc::clone(self.drain());
         // The attachment counts as a stream. Its call has been admitted, so it also proceeds without a slot.
         let slot = link.stream_slots(self.limiters.get(Limit::SessionStreams)).try_take();

@@ -325,6 +325,11 @@ impl<'a> Callers<'a> {
 }
 
 impl Denial {
+    /// Whether a `[[deny]]` matches.
+    pub(crate) const fn is_explicit(self) -> bool {
+        self.line.is_some()
+    }
+
     /// Names the rule.
     pub(crate) fn rule(self) -> String {
         let policy = self

@@ -187,13 +187,21 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// # }
     /// ```
     ///
-    /// Companions with an [`inspection`](Self::inspection) that were added before get this name as a prefix.
+    /// Companions with an [`inspection`](Self::inspection) that were added before get this name as a prefix. An
+    /// internal raw companion whose name starts with the earlier one gets this one in its place.
     #[must_use]
     pub fn named(mut self, name: impl Into<String>) -> Self {
         let name = name.into();
         let companions = self.settings.companions.iter_mut().map(|it| it.settings_mut());
-        for companion in companions.filter(|it| it.inspection.is_some() && name != *self.settings.name) {
-            companion.name = format!("{name}.{}", companion.name).into();
+        for companion in companions.filter(|_| name != *self.settings.name) {
+            let suffix = companion.name.strip_prefix(&*self.settings.name).filter(|it| it.starts_with('.'));
+            if companion.inspection.is_some() {
+                companion.name = format!("{name}.{}", companion.name).into();
+            } else if let Some(suffix) =
+                suffix.filter(|_| companion.is_internal && companion.described.is_some())
+            {
+                companion.name = format!("{name}{suffix}").into();
+            }
         }
         self.settings.name = name.into();
         self

@@ -30,6 +30,8 @@ use crate::wire::{control, messages::control::Kind, outbox::Outbox};
 const FREE_BYTES_MAX: usize = 4096;
 /// Bytes that an unpaced stream writes before it checks again for calls.
 const CHECK_BYTES: usize = 128 * 1024;
+/// Maximum later calls that attachments can excuse.
+const EXCUSED_CALLS_MAX: u64 = 64;
 
 /// The pacer for all streams that this node sends on one session.
 #[derive(Debug)]
@@ -38,6 +40,8 @@ pub(crate) struct StreamPace {
     control: Arc<Outbox>,
     /// Incremented whenever calls or replies arrive.
     call_arrivals: AtomicU64,
+    /// The number of next arrivals that do not count.
+    excused_calls: AtomicU64,
     window: Mutex<StreamWindow>,
     /// Notified when the peer has answered a ping.
     answered: Notify,
@@ -57,6 +61,7 @@ impl StreamPace {
         Self {
             control,
             call_arrivals: AtomicU64::new(0),
+            excused_calls: AtomicU64::new(0),
             window: Mutex::default(),
             answered: Notify::new(),
             queue: tokio::sync::Mutex::new(()),
@@ -66,7 +71,16 @@ impl StreamPace {
     /// Records that calls or replies have arrived.
     #[inline]
     pub(crate) fn record_call_arrival(&self) {
-        self.call_arrivals.fetch_add(1, Relaxed);
+        if self.excused_calls.fetch_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_err() {
+            self.call_arrivals.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Records that a call has brought a stream, so that pacing would only have delayed it. That shows only after its
+    /// arrival, so the next arrival is left out in its place.
+    pub(crate) fn record_attachment(&self) {
+        let more = |calls| (calls < EXCUSED_CALLS_MAX).then_some(calls + 1);
+        let _at_maximum = self.excused_calls.fetch_update(Relaxed, Relaxed, more);
     }
 
     /// Handles the peer's pong.

@@ -9,9 +9,11 @@ use std::{
     time::Duration,
 };
 
+use bytes::Buf;
 use http::{HeaderMap, Request, StatusCode, header::USER_AGENT};
+use http_body::Frame;
 use parking_lot::Mutex;
-use qmesh::{Caller, NodeRef, outside::DrainHold};
+use qmesh::{Caller, Code, NodeRef, outside::DrainHold};
 use serde::Serialize;
 use tokio::{
     sync::Notify,
@@ -19,7 +21,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{sticky::forwarded_for, telemetry::cut};
+use crate::{grpc, sites, sticky::forwarded_for, telemetry::cut};
 
 /// Maximum bytes of an access log that wait for their file. Further lines are dropped, and counted in a warning.
 const UNWRITTEN_BYTES_MAX: usize = 8 << 20;
@@ -62,8 +64,11 @@ struct Line {
     service: Option<String>,
     route: Option<String>,
     method: String,
+    host: Option<String>,
     path: String,
     status: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    grpc_status: Option<&'static str>,
     bytes: usize,
     duration_ms: f64,
     client: Option<String>,
@@ -107,6 +112,11 @@ impl AccessLog {
             time: format!("{time:.3}"),
             method: cut(request.method().as_str()).to_owned(),
             path: cut(request.uri().path()).to_owned(),
+            host: sites::authority(request)
+                .rsplit('@')
+                .next()
+                .filter(|it| !it.is_empty())
+                .map(|it| cut(it).to_owned()),
             status: CLIENT_CLOSED,
             client: peer.map(|peer| peer.to_string()).or_else(|| forwarded_for(headers).map(text)),
             user_agent: headers.get(USER_AGENT).map(|it| text(it.as_bytes())),
@@ -164,13 +174,19 @@ impl AccessEntry {
     /// Records the head of the response.
     pub fn set_response(&self, status: StatusCode, headers: &HeaderMap) {
         let mut line = self.0.line.lock();
-        line.status = status.as_u16();
+        (line.status, line.grpc_status) = (status.as_u16(), grpc::error_in(headers).map(Code::name));
         line.outcome = headers.get("qmesh-outcome").and_then(|it| it.to_str().ok()).map(str::to_owned);
     }
 
-    /// Counts a part of the response's body.
-    pub fn add_bytes(&self, count: usize) {
-        self.0.line.lock().bytes += count;
+    /// Records a part of the response's body.
+    pub fn add_frame(&self, frame: &Frame<impl Buf>) {
+        self.add(frame.data_ref().map_or(0, Buf::remaining), frame.trailers_ref());
+    }
+
+    pub(crate) fn add(&self, bytes: usize, trailers: Option<&HeaderMap>) {
+        let mut line = self.0.line.lock();
+        line.bytes += bytes;
+        line.grpc_status = trailers.and_then(grpc::error_in).map(Code::name).or(line.grpc_status);
     }
 }
 

@@ -35,10 +35,10 @@ use crate::{
     metrics::Metrics,
     problem::{not_sent, status_of},
     routes::{
-        MeshMethod, Reach,
+        MeshMethod, Reach, Table,
         directory::{Follower, Tables},
     },
-    sticky::Origin,
+    sticky::{Origin, SessionFaults},
     telemetry::RequestLine,
     wire::{self, Cleared},
 };
@@ -59,8 +59,8 @@ const KEPT_ROUTES_MAX: usize = 512;
 #[derive(Clone, Debug)]
 pub struct Client(Arc<Shared>);
 
-/// The methods that a request may reach, as rules name them: `get`, or `get:order` for a route. There are several if the
-/// instances differ in their routes, or if a header or the spelling of the path may mislead a server.
+/// The methods that a request may reach, as rules name them: `get`, or `get:order` for a route. There are several if
+/// a header or the spelling of the path may mislead a server.
 #[derive(Clone, Debug)]
 pub struct MeshMethods(Vec<Arc<str>>);
 
@@ -85,6 +85,14 @@ struct Outgoing<'a> {
     body: Body,
     call: RawRequest,
     is_upgrade: bool,
+}
+
+struct Answered {
+    response: Response<Body>,
+    /// The instance of the request's session.
+    instance: Option<u64>,
+    /// Whether the status is one that fails.
+    has_failed: bool,
 }
 
 impl Client {
@@ -120,22 +128,36 @@ impl Client {
         &self.0.node
     }
 
-    /// Returns the methods that a request may reach, for a proxy that has rules of its own. An instance refuses the request
-    /// if it would reach any other there.
+    /// Applies a proxy's own rules. Returns the methods that decide on a request, all of which those rules must allow. An
+    /// instance refuses the request if it would reach a method there that was not checked.
+    ///
+    /// Instances may differ in their routes. Those that have a route for the request decide, and one of them suffices.
     ///
     /// # Cancel safety
     /// Cancel safe.
-    pub async fn restrict<B>(&self, request: &mut Request<B>) -> MeshMethods {
+    pub async fn restrict<B>(
+        &self,
+        request: &mut Request<B>,
+        is_allowed: impl Fn(&str) -> bool,
+    ) -> MeshMethods {
         let tables = self.0.tables.tables(&self.0.node, &self.0.service).await;
-        let (verb, mut names) = (contract::called_verb(request.method(), request.headers()), Vec::new());
+        let verb = contract::called_verb(request.method(), request.headers());
+        let (mut routed, mut plain) = (Vec::new(), Vec::new());
         for table in &tables.all {
-            let Reach { method, others } =
-                table.reach(verb, request.method(), request.uri().path(), request.headers());
-            names.extend([method].into_iter().chain(others).map(|it| Arc::clone(&table.methods[it].name)));
+            let reach = reach_in(table, verb, request.method(), request.uri().path(), request.headers());
+            let names = Vec::from_iter(reach.all().map(|number| Arc::clone(&table.methods[number].name)));
+            if reach.all().any(|number| number >= VERBS.len()) { &mut routed } else { &mut plain }
+                .push(names);
         }
-        names.dedup();
-        request.extensions_mut().insert(Cleared(names.join(" ")));
-        MeshMethods(names)
+        let is_cleared = |names: &Vec<Arc<str>>| names.iter().all(|name| is_allowed(name));
+        if routed.len() > 1 && routed.iter().any(is_cleared) {
+            routed.retain(is_cleared);
+        }
+        if let Some(entry) = request.extensions().get::<AccessEntry>() {
+            entry.set_route(routed.iter().flatten().find_map(|name| Some(name.split_once(':')?.1)));
+        }
+        request.extensions_mut().insert(Cleared([routed.concat(), plain.concat()].concat().join(" ")));
+        MeshMethods(if routed.is_empty() { plain } else { routed }.concat())
     }
 
     /// Sends a request, and returns the server's response, whatever its status.
@@ -177,14 +199,20 @@ impl Client {
             entry.set_route(method.route());
         }
         let sticky = tables.all.iter().find_map(|table| table.profile.sticky.as_ref());
-        let session = sticky.map(|it| it.read(service, &head.headers, Origin { node: node.name(), peer }));
-        let cookie;
-        (terms.affinity, cookie) = session.unwrap_or_default();
+        let session = sticky.map(|sticky| {
+            let session = sticky.read(service, &head.headers, Origin { node: node.name(), peer });
+            let (faults, path) =
+                (node.extension(SessionFaults::default), SessionFaults::path_of(service, &head));
+            (terms.affinity, terms.excuses_fault) = (session.affinity, faults.excuses(path, session.id));
+            (session, faults, path)
+        });
         let exchanging = async {
             let request = Outgoing { head: &head, head_bytes: head_bytes?, body, call: call?, is_upgrade };
-            let (mut response, instance) = self.0.exchange(method, terms, request).await?;
-            if let Some((cookie, instance)) = cookie.zip(instance) {
-                cookie.update(instance, response.headers_mut());
+            let Answered { mut response, instance, has_failed } =
+                self.0.exchange(method, terms, request).await?;
+            if let Some(((session, faults, path), instance)) = session.zip(instance) {
+                faults.record(path, session.id, has_failed);
+                session.keep_at(instance, node, response.headers_mut());
             }
             Ok(response)
         };
@@ -207,14 +235,20 @@ impl MeshMethods {
 /// Returns the method that a request calls. It may run twice only if all instances say so.
 fn plan<'a>(tables: &'a Tables, head: &Parts) -> (&'a MeshMethod, ProxyTerms) {
     let verb = contract::called_verb(&head.method, &head.headers);
-    let mut methods = tables
-        .all
-        .iter()
-        .map(|table| &table.methods[table.select(verb, head.method.as_str().as_bytes(), head.uri.path())]);
-    let (method, mut terms) = (methods.next().expect("there is always a table"), ProxyTerms::default());
-    terms.is_idempotent = tables.is_complete && method.is_idempotent && methods.all(|it| it.is_idempotent);
+    let (mut method, mut terms) = (None, ProxyTerms::default());
+    terms.is_idempotent = tables.is_complete;
+    for table in &tables.all {
+        let reach = reach_in(table, verb, &head.method, head.uri.path(), &head.headers);
+        method.get_or_insert_with(|| &table.methods[reach.method]);
+        terms.is_idempotent &= table.is_idempotent(&reach);
+    }
     terms.default_timeout = Some(RESPONSE_TIME_MAX);
-    (method, terms)
+    (method.expect("there is always a table"), terms)
+}
+
+/// An instance refuses a request with too many spellings, so the verb can stand for it.
+fn reach_in(table: &Table, verb: usize, method: &Method, path: &str, headers: &HeaderMap) -> Reach {
+    table.reach(verb, method, path, headers).unwrap_or(Reach { method: verb, others: Vec::new() })
 }
 
 impl Shared {
@@ -237,13 +271,12 @@ impl Shared {
         }
     }
 
-    /// Also returns the instance of the request's session.
     async fn exchange(
         &self,
         method: &MeshMethod,
         terms: ProxyTerms,
         Outgoing { head, head_bytes, body, mut call, is_upgrade }: Outgoing<'_>,
-    ) -> Result<(Response<Body>, Option<u64>), Failure> {
+    ) -> Result<Answered, Failure> {
         let Self { node, account, streams, .. } = self;
         let (inline_bytes, wait) = match headers::content_length(&head.headers).map(usize::try_from) {
             _ if is_upgrade
@@ -275,6 +308,7 @@ impl Shared {
         };
         let ProxyReply { result, attachment, instance, .. } =
             self.raw_method(method).proxy(call, terms, shown, summarize).await;
+        let has_failed = result.is_err();
         let reply = match result {
             Ok(RawAnswer { body: RawBody::Value(value), .. })
             | Err(RawError::Service(OwnError { value, .. })) => value,
@@ -284,7 +318,8 @@ impl Shared {
         let reply = if reply.len() > REQUEST_OVERHEAD_BYTES { account.hold(reply) } else { reply };
         let rest =
             attachment.map(|(items, status)| wire::receive(items, Some(status), node, streams.clone()));
-        Ok((wire::decode_response(reply, rest.transpose()?).ok_or_else(malformed)?, instance))
+        let response = wire::decode_response(reply, rest.transpose()?).ok_or_else(malformed)?;
+        Ok(Answered { response, instance, has_failed })
     }
 
     fn explain(&self, failure: Failure) -> Failure {

@@ -111,16 +111,15 @@ pub fn http_routes(bytes: &[u8]) {
     }
     let profile = lines.lines().filter_map(|line| line.parse().ok()).fold(Profile::new(), Profile::route);
     let Ok(table) = Table::new(profile) else { return };
-    let reach = |path: &str| {
-        let reach = table.reach(0, &Method::GET, path, &HeaderMap::new());
-        BTreeSet::from_iter(reach.others.into_iter().chain([reach.method]))
-    };
+    let reach =
+        |path: &str| Some(BTreeSet::from_iter(table.reach(0, &Method::GET, path, &HeaderMap::new())?.all()));
     // Another spelling never hides a route.
-    if path.starts_with('/') {
-        for prefix in ["/.", "/a/.."] {
-            let disguised = reach(&format!("{prefix}{path}"));
-            assert!(path.contains("/.") || disguised.is_superset(&reach(path)), "{prefix}{path}");
-        }
+    let Some(reached) = reach(path).filter(|_| path.starts_with('/') && !path.contains("/.")) else { return };
+    for prefix in ["/.", "/a/.."] {
+        assert!(
+            reach(&format!("{prefix}{path}")).is_none_or(|it| it.is_superset(&reached)),
+            "{prefix}{path}"
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 
 use crate::{routes::openapi, statuses::Statuses, sticky::Sticky};
@@ -38,7 +38,7 @@ pub struct Profile {
 /// Requests that have a name of their own in rules, in the policy and in telemetry.
 ///
 /// Its text is `NAME=METHODS PATH`, such as `order=GET|PUT /orders/{id}`, or `NAME=PATH` for all methods.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
     pub(crate) name: String,
@@ -46,11 +46,8 @@ pub struct Route {
     pub(crate) methods: Vec<String>,
     #[serde(default)]
     pub(crate) paths: Vec<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) idempotent: Option<bool>,
-    #[serde(default, skip_serializing)]
     pub(crate) fail_on: Option<Statuses>,
-    #[serde(default, skip_serializing)]
     pub(crate) retry_on: Option<Statuses>,
 }
 
@@ -93,7 +90,7 @@ impl Profile {
     }
 
     /// Sets the statuses after which an [idempotent](Route::idempotent) request is sent to one other instance (default:
-    /// those that fail). A response with `Retry-After` never is.
+    /// those that fail, or none with [sticky sessions](Self::sticky)). A response with `Retry-After` never is.
     #[must_use]
     pub fn retry_on(self, statuses: Statuses) -> Self {
         Self { retry_on: Some(statuses), ..self }

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use qmesh::{
     Failure, NodeRef, Reason,
     limit::{Limit, Slots},
-    outside::DrainHold,
+    outside::{DrainHold, io_task},
 };
 use qmesh_ingress::{
     Descriptors, Linger, accept,
@@ -183,7 +183,9 @@ impl Proxy {
         let is_default_port = stream.local_addr().is_ok_and(|local| local.port() == 80);
         let reset = Reset::By(|stream: &TcpStream| drop(stream.set_zero_linger()));
         let peer = stream.peer_addr().ok().map(|peer| peer.ip().to_canonical());
-        Box::pin(Self { is_default_port, peer, ..self.clone() }.run(received, stream, reset))
+        let serving = Self { is_default_port, peer, ..self.clone() }.run(received, stream, reset);
+        // As an I/O task, a request reaches the session without waking another thread.
+        Box::pin(async move { io_task(serving).await })
     }
 
     /// Like [`serve_tcp`](Self::serve_tcp), for any stream. That has no reset to report a cut body with, so an
@@ -354,9 +356,8 @@ impl http_body::Body for OpenBody {
         match &polled {
             Poll::Pending => self.request.note_pending(cx),
             Poll::Ready(Some(Ok(frame))) => {
-                let bytes = frame.data_ref().map_or(0, Bytes::len);
-                self.request.note_data(bytes);
-                self.entry.iter().for_each(|entry| entry.add_bytes(bytes));
+                self.request.note_data(frame.data_ref().map_or(0, Bytes::len));
+                self.entry.iter().for_each(|entry| entry.add_frame(frame));
             }
             Poll::Ready(_) => {}
         }

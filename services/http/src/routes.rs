@@ -22,8 +22,6 @@ use crate::{
 
 /// Maximum length of a route's name.
 const NAME_BYTES_MAX: usize = 100;
-/// The headers that replace the path at some servers.
-const PATH_OVERRIDES: [&str; 2] = ["x-original-url", "x-rewrite-url"];
 
 /// The routes of a profile, ready for requests.
 #[derive(Debug)]
@@ -143,8 +141,15 @@ impl Table {
         found.unwrap_or(verb)
     }
 
-    /// All methods that a request may reach. `verb` is the one that it [calls](contract::called_verb).
-    pub(crate) fn reach(&self, verb: usize, method: &Method, path: &str, headers: &HeaderMap) -> Reach {
+    /// All methods that a request may reach. `verb` is the one that it [calls](contract::called_verb). Returns `None` if
+    /// there are too many spellings.
+    pub(crate) fn reach(
+        &self,
+        verb: usize,
+        method: &Method,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Option<Reach> {
         let selected = self.select(verb, method.as_str().as_bytes(), path);
         let mut others = Vec::new();
         let mut add = |number| {
@@ -152,9 +157,8 @@ impl Table {
                 others.push(number);
             }
         };
-        let replacements = PATH_OVERRIDES.iter().flat_map(|name| headers.get_all(*name));
-        let replacements =
-            Vec::from_iter(replacements.map(|target| String::from_utf8_lossy(target.as_bytes())));
+        let replacements = headers.iter().filter(|(name, _)| is_path_override(name.as_str()));
+        let replacements = Vec::from_iter(replacements.map(|(_, it)| String::from_utf8_lossy(it.as_bytes())));
         let mut budget = spellings::Budget::default();
         for method in contract::overrides(headers).chain([method.clone()]) {
             let verb = contract::verb(&method);
@@ -168,12 +172,16 @@ impl Table {
                     true
                 });
                 if budget.is_exhausted() {
-                    let others = (0..self.methods.len()).filter(|number| *number != selected).collect();
-                    return Reach { method: selected, others };
+                    return None;
                 }
             }
         }
-        Reach { method: selected, others }
+        Some(Reach { method: selected, others })
+    }
+
+    /// Whether a request may run twice, whichever route a server gives it to.
+    pub(crate) fn is_idempotent(&self, reach: &Reach) -> bool {
+        reach.all().all(|number| self.methods[number].is_idempotent)
     }
 
     /// The method of one spelling at a strict server, and at one that ignores case and a final slash.
@@ -187,6 +195,11 @@ impl Table {
     }
 }
 
+/// Some servers take the path from these headers. CGI reads `_` as `-`.
+fn is_path_override(name: &str) -> bool {
+    name.ends_with("url") && matches!(&*name.replace('_', "-"), "x-original-url" | "x-rewrite-url")
+}
+
 fn check_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
     if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
@@ -198,7 +211,13 @@ fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
-// === impl MeshMethod, Route ===
+// === impl Reach, MeshMethod, Route ===
+
+impl Reach {
+    pub(crate) fn all(&self) -> impl Iterator<Item = usize> + Clone {
+        [self.method].into_iter().chain(self.others.iter().copied())
+    }
+}
 
 impl MeshMethod {
     fn new(profile: &Profile, verb: usize, route: Option<&Route>) -> Self {
@@ -211,7 +230,10 @@ impl MeshMethod {
             verb,
             patterns: Vec::new(),
             is_idempotent: route.and_then(|it| it.idempotent).unwrap_or(verb < SAFE_VERBS),
-            retry_on: retry_on.unwrap_or_else(|| fail_on.clone()),
+            // Another instance would not know the session.
+            retry_on: retry_on
+                .or_else(|| profile.sticky.is_none().then(|| fail_on.clone()))
+                .unwrap_or_default(),
             fail_on,
         }
     }

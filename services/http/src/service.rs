@@ -29,7 +29,7 @@ use crate::{
     headers::{self, EVENT_STREAM},
     metrics::Metrics,
     problem::{problem, status_of},
-    routes::{MeshMethod, Reach, Table, directory},
+    routes::{MeshMethod, Table, directory},
     statuses::{Status, Statuses},
     telemetry::RequestLine,
     upgrade,
@@ -51,7 +51,7 @@ pub struct HttpService {
 struct Answer {
     value: Bytes,
     status: Status,
-    has_retry_after: bool,
+    may_be_retried: bool,
 }
 
 /// What responds to the requests of a service.
@@ -96,23 +96,25 @@ impl HttpService {
     }
 
     /// Checks that the request belongs to the method that was admitted, and applies the rules of the others that it may
-    /// reach.
-    fn admit(&self, cx: &Context, called: usize, request: &mut Request<Body>) -> Result<(), Failure> {
+    /// reach. Returns whether it may run twice.
+    fn admit(&self, cx: &Context, called: usize, request: &mut Request<Body>) -> Result<bool, Failure> {
         let (verb, methods) =
             (contract::called_verb(request.method(), request.headers()), &self.table.methods);
-        let Reach { method, others } =
-            self.table.reach(verb, request.method(), request.uri().path(), request.headers());
-        if method != called || request.method() == Method::CONNECT {
+        let Some(reach) = self.table.reach(verb, request.method(), request.uri().path(), request.headers())
+        else {
+            let why = "servers could read the path in too many ways to find its route";
+            return Err(Failure::new(Outcome::NotExecuted, Reason::BadArguments, why));
+        };
+        if reach.method != called || request.method() == Method::CONNECT {
             return Err(malformed());
         }
-        if let Some(Cleared(cleared)) = request.extensions_mut().remove() {
-            let is_cleared = |number: &usize| cleared.split(' ').any(|name| name == &*methods[*number].name);
-            if !others.iter().chain([&method]).all(is_cleared) {
-                let why = "the gateway has not yet learned this instance's routes";
-                return Err(Failure::new(Outcome::NotExecuted, Reason::Unavailable, why));
-            }
+        if let Some(Cleared(cleared)) = request.extensions_mut().remove()
+            && !reach.all().all(|number| cleared.split(' ').any(|name| name == &*methods[number].name))
+        {
+            let why = "the gateway has not allowed the request's route at this instance";
+            return Err(Failure::new(Outcome::NotExecuted, Reason::Unavailable, why));
         }
-        let others = || others.iter().map(|number| &methods[*number]);
+        let others = || reach.others.iter().map(|number| &methods[*number]);
         if let Some(MeshMethod { name, .. }) = others().find(|it| cx.decide(&it.name) == Decision::Deny) {
             cx.report_refusal(cx.service(), name);
             let why = format!(
@@ -121,7 +123,10 @@ impl HttpService {
             );
             return Err(Failure::new(Outcome::NotExecuted, Reason::Refused, why));
         }
-        others().filter(|it| it.route().is_some()).try_for_each(|it| cx.count_call(cx.service(), &it.name, 0))
+        others()
+            .filter(|it| it.route().is_some())
+            .try_for_each(|it| cx.count_call(cx.service(), &it.name, 0))?;
+        Ok(self.table.is_idempotent(&reach))
     }
 
     /// Sets the `entry` once the request is decoded.
@@ -145,7 +150,7 @@ impl HttpService {
             });
         let line = RequestLine(request.method().clone(), request.uri().clone());
         line.trace_request(cx);
-        self.admit(cx, call.method, &mut request)?;
+        let is_idempotent = self.admit(cx, call.method, &mut request)?;
         let (is_upgrade, is_streamed) =
             (headers::asks_for_upgrade(request.headers()), request.body().is_streamed());
         let is_stream =
@@ -183,7 +188,7 @@ impl HttpService {
         };
         if let Some(entry) = entry {
             entry.set_response(head.status, &head.headers);
-            entry.add_bytes(start.data.len());
+            entry.add(start.data.len(), start.trailers.as_ref());
         }
         if let Some(rest) = start.rest.take() {
             let rest =
@@ -192,8 +197,10 @@ impl HttpService {
         }
         let status = Status::of(head.status, &head.headers, start.trailers.as_ref());
         line.trace_response(cx, status, error_code(method, status).is_some());
-        let has_retry_after = head.headers.contains_key(RETRY_AFTER);
-        Ok(Answer { value: wire::encode_response(&head, &start), status, has_retry_after })
+        let may_be_retried = is_idempotent
+            && !asks_to_wait(&head.headers)
+            && !start.trailers.as_ref().is_some_and(asks_to_wait);
+        Ok(Answer { value: wire::encode_response(&head, &start), status, may_be_retried })
     }
 }
 
@@ -202,9 +209,7 @@ fn observe(body: Body, entry: Option<AccessEntry>, grpc_failures: Option<Statuse
     if entry.is_none() && grpc_failures.is_none() {
         return body;
     }
-    let frames = body.frames().inspect_ok(move |frame| {
-        entry.iter().zip(frame.data_ref()).for_each(|(entry, data)| entry.add_bytes(data.len()));
-    });
+    let frames = body.frames().inspect_ok(move |frame| entry.iter().for_each(|entry| entry.add_frame(frame)));
     Body::of(frames.map(move |frame| {
         let mut frame = frame?;
         if let Some((trailers, fail_on)) = frame.trailers_mut().zip(grpc_failures.as_ref())
@@ -245,6 +250,11 @@ fn bad_response(what: impl fmt::Display) -> Failure {
     Failure::new(Outcome::Unknown, Reason::BadReply, format!("the response cannot be passed on: {what}"))
 }
 
+/// A retry at once would ignore these.
+fn asks_to_wait(fields: &HeaderMap) -> bool {
+    fields.contains_key(RETRY_AFTER) || fields.contains_key("grpc-retry-pushback-ms")
+}
+
 fn malformed() -> Failure {
     Failure::new(Outcome::NotExecuted, Reason::BadArguments, "the request is malformed")
 }
@@ -275,9 +285,9 @@ impl RawService for HttpService {
         if let Some((entry, failure)) = entry.as_ref().zip(exchanged.as_ref().err()) {
             entry.set_response(http_status, problem(failure).headers());
         }
-        let Answer { value, status, has_retry_after } = exchanged?;
+        let Answer { value, status, may_be_retried } = exchanged?;
         let code = error_code(method, status);
-        let is_retried = method.is_idempotent && !has_retry_after && method.retry_on.contains(status);
+        let is_retried = may_be_retried && method.retry_on.contains(status);
         if status.is_error() || is_retried || code.is_some() {
             call.assess(cx, Assessment { is_error: status.is_error(), is_retried }).map_err(bad_response)?;
         }

@@ -1,20 +1,24 @@
 //! Sticky sessions: finds the session of a request, and sets the mesh's cookie.
 
+mod faults;
+
 use std::{fmt, net::IpAddr, str::FromStr};
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
     header::{COOKIE, SET_COOKIE},
 };
-use qmesh::raw::Affinity;
-use serde::{Deserialize, Serialize};
+use qmesh::{NodeRef, raw::Affinity};
+use serde::Deserialize;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+pub(crate) use self::faults::SessionFaults;
 
 /// What keeps the requests of a session at one instance. A request without it is balanced.
 ///
 /// Its text is `cookie`, `cookie:NAME`, `header:NAME` or `address`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
 #[non_exhaustive]
 pub enum Sticky {
     /// A cookie that the mesh sets to the instance of the first request. New instances take over no sessions.
@@ -41,31 +45,32 @@ pub(crate) struct Origin<'a> {
     pub(crate) peer: Option<IpAddr>,
 }
 
-/// The mesh's cookie in one request.
-pub(crate) struct OwnCookie {
+/// The session of one request.
+#[derive(Default)]
+pub(crate) struct Session {
+    pub(crate) affinity: Option<Affinity>,
+    /// Tells sessions apart, also at one instance.
+    pub(crate) id: u64,
+    /// The cookie that the response may have to set.
+    cookie: Option<OwnCookie>,
+}
+
+struct OwnCookie {
     name: String,
-    instance: Option<u64>,
     is_https: bool,
 }
 
 impl Sticky {
-    /// Returns the session of a request, and the cookie that its response may have to set.
-    pub(crate) fn read(
-        &self,
-        service: &str,
-        headers: &HeaderMap,
-        origin: Origin<'_>,
-    ) -> (Option<Affinity>, Option<OwnCookie>) {
-        let hash = |id: Option<&[u8]>| id.filter(|id| !id.is_empty()).map(|id| Affinity::Hash(xxh3_64(id)));
-        match self {
-            Self::OwnCookie => {
-                let cookie = OwnCookie::of(service, headers);
-                (cookie.instance.map(Affinity::Instance), Some(cookie))
-            }
-            Self::Cookie(name) => (hash(cookie(headers, name)), None),
-            Self::Header(name) => (hash(headers.get(name).map(HeaderValue::as_bytes)), None),
-            Self::Address => (hash(forwarded_for(headers)).or_else(|| Some(origin.affinity())), None),
-        }
+    pub(crate) fn read(&self, service: &str, headers: &HeaderMap, origin: Origin<'_>) -> Session {
+        let id = match self {
+            Self::OwnCookie => return Session::by_own_cookie(service, headers),
+            Self::Cookie(name) => cookie(headers, name),
+            Self::Header(name) => headers.get(name).map(HeaderValue::as_bytes),
+            Self::Address => forwarded_for(headers),
+        };
+        let hash = id.filter(|id| !id.is_empty()).map(xxh3_64);
+        let hash = hash.or_else(|| (*self == Self::Address).then(|| origin.hash()));
+        Session { affinity: hash.map(Affinity::Hash), id: hash.unwrap_or_default(), cookie: None }
     }
 }
 
@@ -104,43 +109,41 @@ impl TryFrom<String> for Sticky {
     }
 }
 
-impl From<Sticky> for String {
-    fn from(sticky: Sticky) -> Self {
-        sticky.to_string()
-    }
-}
-
-// === impl Origin, OwnCookie ===
+// === impl Origin, Session ===
 
 impl Origin<'_> {
     /// Each host has its own loopback addresses.
-    fn affinity(self) -> Affinity {
+    fn hash(self) -> u64 {
         let address = self.peer.map(|peer| peer.to_string()).unwrap_or_default();
         let host =
             if self.peer.is_none_or(|peer| peer.is_loopback()) { xxh3_64(self.node.as_bytes()) } else { 0 };
-        Affinity::Hash(xxh3_64_with_seed(address.as_bytes(), host))
+        xxh3_64_with_seed(address.as_bytes(), host)
     }
 }
 
-impl OwnCookie {
-    fn of(service: &str, headers: &HeaderMap) -> Self {
+impl Session {
+    /// The cookie holds `INSTANCE.ID`.
+    fn by_own_cookie(service: &str, headers: &HeaderMap) -> Self {
         let name = format!("qmesh_{service}");
-        let value = cookie(headers, &name).and_then(|value| str::from_utf8(value).ok());
+        let numbers = cookie(headers, &name).and_then(|value| {
+            let (instance, id) = str::from_utf8(value).ok()?.split_once('.')?;
+            u64::from_str_radix(instance, 16).ok().zip(u64::from_str_radix(id, 16).ok())
+        });
+        let is_https = headers.get("x-forwarded-proto").is_some_and(|it| it == "https");
         Self {
-            instance: value.and_then(|value| u64::from_str_radix(value, 16).ok()),
-            is_https: headers.get("x-forwarded-proto").is_some_and(|it| it == "https"),
-            name,
+            affinity: numbers.map(|(instance, _)| Affinity::Instance(instance)),
+            id: numbers.map_or(0, |(_, id)| id),
+            cookie: Some(OwnCookie { name, is_https }),
         }
     }
 
-    /// Sets the cookie, unless it names the instance already.
-    pub(crate) fn update(self, instance: u64, response: &mut HeaderMap) {
-        if self.instance == Some(instance) {
-            return;
-        }
+    /// Sets the mesh's cookie, unless it names the instance already.
+    pub(crate) fn keep_at(&self, instance: u64, node: &NodeRef, response: &mut HeaderMap) {
+        let has_moved = self.affinity != Some(Affinity::Instance(instance));
+        let Some(OwnCookie { name, is_https }) = self.cookie.as_ref().filter(|_| has_moved) else { return };
         // The cookie grants nothing, and the pages of other sites need it too. Browsers allow that only over HTTPS.
-        let site = if self.is_https { "; Secure; SameSite=None" } else { "" };
-        if let Ok(cookie) = format!("{}={instance:016x}; Path=/; HttpOnly{site}", self.name).try_into() {
+        let (site, id) = (if *is_https { "; Secure; SameSite=None" } else { "" }, node.random());
+        if let Ok(cookie) = format!("{name}={instance:x}.{id:x}; Path=/; HttpOnly{site}").try_into() {
             response.append(SET_COOKIE, cookie);
         }
     }

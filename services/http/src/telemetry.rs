@@ -1,6 +1,6 @@
 //! What traces and `qmesh tap` show of a request. Queries and headers are left out, because they often hold secrets.
 
-use http::{Method, StatusCode, Uri};
+use http::{Method, Uri};
 use qmesh::{Context, raw::CallSummary};
 
 use crate::statuses::Status;
@@ -24,26 +24,31 @@ impl RequestLine {
     /// Adds the response to that span.
     pub(crate) fn trace_response(&self, cx: &Context, status: Status, has_failed: bool) {
         cx.trace_attribute(STATUS, i64::from(status.http.as_u16()));
-        match status.grpc {
-            _ if !has_failed => {}
-            Some(code) => cx.trace_error(code.name(), &format!("{}: {code}", self.text(None))),
-            None => cx.trace_error(status.http.as_str(), &self.text(Some(status.http))),
+        if has_failed {
+            cx.trace_error(
+                status.grpc.map_or_else(|| status.http.as_str(), |code| code.name()),
+                &self.text(Some(status)),
+            );
         }
     }
 
     /// The same for the caller's span. `status` is `None` if there is no response.
-    pub(crate) fn summary(&self, status: Option<StatusCode>) -> CallSummary {
+    pub(crate) fn summary(&self, status: Option<Status>) -> CallSummary {
         let summary =
             CallSummary::new(self.text(status)).attribute(METHOD, self.method()).attribute(PATH, self.path());
         match status {
-            Some(status) => summary.attribute(STATUS, i64::from(status.as_u16())),
+            Some(status) => summary.attribute(STATUS, i64::from(status.http.as_u16())),
             None => summary,
         }
     }
 
-    fn text(&self, status: Option<StatusCode>) -> String {
+    fn text(&self, status: Option<Status>) -> String {
         let (method, path) = (self.method(), self.path());
-        status.map_or_else(|| format!("{method} {path}"), |it| format!("{method} {path}: {}", it.as_str()))
+        match status {
+            None => format!("{method} {path}"),
+            Some(Status { grpc: Some(code), .. }) => format!("{method} {path}: {code}"),
+            Some(Status { http, .. }) => format!("{method} {path}: {}", http.as_str()),
+        }
     }
 
     fn method(&self) -> &str {

@@ -17,6 +17,7 @@ use qmesh_ingress::budget::{Account, backlog::Backlog};
 use crate::{
     body::{Body, Start},
     contract, grpc, headers,
+    statuses::Status,
 };
 
 /// Maximum size of a message, which bounds the memory for decoding it.
@@ -93,8 +94,10 @@ pub(crate) fn encode_response(head: &response::Parts, start: &Start) -> Bytes {
 }
 
 /// The status of an encoded response.
-pub(crate) fn status(response: &Bytes) -> Option<StatusCode> {
-    StatusCode::from_u16(Message::read(response.clone())?.status.try_into().ok()?).ok()
+pub(crate) fn status(response: &Bytes) -> Option<Status> {
+    let message = Message::read(response.clone())?;
+    let (status, headers) = message.response_head()?;
+    Some(Status::of(status, &headers, message.trailers.as_ref().and_then(decode_fields).as_ref()))
 }
 
 /// A hash of a request's path. Segments with digits are left out, since they are usually ids.

@@ -40,6 +40,8 @@ pub(crate) struct Ticket {
     has_stream: bool,
     /// Whether the reply may be waiting for the caller, so that an abandoned attempt shows no stall.
     pub(crate) awaits_caller: bool,
+    /// Whether a server fault in the reply would say nothing about the instance.
+    pub(crate) excuses_fault: bool,
     has_ended: bool,
 }
 
@@ -117,6 +119,7 @@ impl Ticket {
             is_sampled,
             has_stream: false,
             awaits_caller: false,
+            excuses_fault: false,
             has_ended: false,
         }
     }
@@ -205,7 +208,7 @@ impl Ticket {
         self.has_stream = false;
         self.release(|method| method.record_error(Instant::now()));
         match error.server_fault() {
-            Some(code) => self.count_failure(Some(code.as_reason())),
+            Some(code) => self.count_failure((!self.excuses_fault).then(|| code.as_reason())),
             None => self.count_success(),
         }
     }

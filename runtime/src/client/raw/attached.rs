@@ -19,17 +19,18 @@ use tokio::{
 use super::{
     client::{RawRequest, read},
     method_routes::route_to_submethod,
-    record::CallRecord,
+    record::{CallRecord, names},
     streams::ReplyWithStream,
 };
 use crate::{
     call::{
-        Failure, Outcome,
+        Failure, Outcome, Reason,
         key::CallKey,
         notes::AnswerMetadataError,
         output_gate,
         raw::{Assessment, RawAnswer, RawError},
         stream::{OnEnd, Receiver},
+        submethod::is_submethod,
     },
     client::{
         EncodedArguments, Route, StreamEnd,
@@ -48,7 +49,11 @@ use crate::{
         NodeInner,
         attachments::{FETCH_WAIT_MAX, Offer, TOKEN_KEY},
     },
-    service::{Context, RawCall, RawReply, ServedStream, Withdrawal},
+    policy::in_force::Callers,
+    service::{
+        Context, RawCall, RawReply, ServedStream, Withdrawal,
+        access::{admission::Admission, authorize::refusal},
+    },
     task,
     telemetry::{self, CallSummary},
     wire::{frame::status, notes},
@@ -81,7 +86,7 @@ pub struct ProxyReply {
     /// The stream that the handler has attached.
     pub attachment: Option<(Receiver<Bytes>, StreamStatus)>,
     /// The instance to which the request's [session](Affinity::Instance) now belongs. A hedge, or a retry after a
-    /// reply, does not change it.
+    /// reply, does not move an existing one.
     pub instance: Option<u64>,
 }
 
@@ -174,6 +179,24 @@ impl RawMethod {
         self.exchange(request, Some(Box::new(proxied)), shown, summarize).await
     }
 
+    /// Applies the policy's `[[deny]]` to a submethod. An instance without it would serve the call under the method's name,
+    /// and a retry after a refusal would find that instance.
+    fn check_denials(&self) -> Result<(), Failure> {
+        let (name, policy) = (names(&self.route), self.node.policy());
+        if !(policy.has_access_rules() && is_submethod(name.method)) {
+            return Ok(());
+        }
+        let (own, guest) = (self.node.as_caller(), self.route.spec.guest.as_ref());
+        let callers = Callers { node: &own, guest };
+        let denial = policy.any_denial(callers, name.service, name.method);
+        let Some(denial) = denial.filter(|it| it.is_explicit() && !it.is_audited) else { return Ok(()) };
+        Admission::at_node(&*self.node, callers, name.service, name.method).report_refusal();
+        let mut failure =
+            Failure::not_executed(Reason::Refused, refusal(&own, guest, name.service, name.method));
+        failure.add(&denial.rule());
+        Err(failure)
+    }
+
     async fn exchange(
         &self,
         mut request: RawRequest,
@@ -196,6 +219,7 @@ impl RawMethod {
             CallRecord::showing(node, &route, &|| telemetry::tap_payload(&shown()), &mut options);
         let mut instance = None;
         let calling = async {
+            self.check_denials()?;
             let terms = options.terms_on(node, &route, 0)?;
             let limit = options.timeout.unwrap_or_else(|| terms.default_timeout(node.config()));
             let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(&route), terms);

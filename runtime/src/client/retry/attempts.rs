@@ -19,7 +19,7 @@ use crate::{
     call::{Failure, Reason, inherited::HandlerReport, stream::Receiver},
     client::{
         Choice, EncodedArguments, PeerEndpoint, Route, StreamEnd,
-        balance::AnswerKind,
+        balance::{AnswerKind, Basis, Ticket},
         options::CallTerms,
         outgoing::{
             answer::{self, Classify},
@@ -292,12 +292,25 @@ impl CallAttempts {
             }
         };
         let attempt = attempt.map(|ended| ended.store_reply(&mut answer, kind));
+        let is_sticky = self.terms.ticket().and_then(Ticket::basis) == Some(Basis::Sticky);
+        if let Some((ticket, proxied)) = self.terms.ticket_mut().zip(self.proxied.as_ref()) {
+            ticket.excuses_fault = is_sticky && proxied.terms.excuses_fault;
+        }
         let reply_source = self.follow(at, pin!(attempt), &marks, arguments, classify).await?;
+        if is_sticky || matches!(reply_source, ReplySource::Answered) {
+            self.note_session_at(at.node);
+        }
         Ok(match reply_source {
             ReplySource::Answered => answer,
             ReplySource::Replaced(reply) => Some(reply),
             ReplySource::Retry => None,
         })
+    }
+
+    fn note_session_at(&mut self, node: NodeId) {
+        if let Some(proxied) = &mut self.proxied {
+            proxied.instance = Some(node);
+        }
     }
 
     /// Calls a local endpoint once. A one-way method returns as soon as the send is queued.
@@ -306,6 +319,7 @@ impl CallAttempts {
         local: &Arc<Endpoint>,
         arguments: &mut EncodedArguments,
     ) -> Result<RawReply, Failure> {
+        self.note_session_at(self.node.id());
         let ended = self.start_local(local, arguments)?.await;
         let answer = self.terms.end_attempt(ended, |reply| answer::untyped(self.route.spec.codec, reply));
         answer.map_err(|failure| failure.after(self.last_failure.as_ref()))

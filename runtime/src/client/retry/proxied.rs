@@ -26,6 +26,9 @@ pub struct ProxyTerms {
     pub is_idempotent: bool,
     /// The sticky session that the request belongs to.
     pub affinity: Option<Affinity>,
+    /// Whether a server fault at the session's instance would say nothing about that instance, and so does not count
+    /// towards its ejection. A canary's judge still counts it.
+    pub excuses_fault: bool,
 }
 
 /// The state of a proxied call.
@@ -33,7 +36,7 @@ pub struct ProxyTerms {
 pub(crate) struct Proxied {
     pub(crate) terms: ProxyTerms,
     pub(crate) budgets: Arc<RerunBudgets>,
-    /// The node of the last attempt, unless that only repeated another node's work.
+    /// The node that has replied. A session stays where it was if another node has only repeated its request.
     pub(crate) instance: Option<NodeId>,
 }
 

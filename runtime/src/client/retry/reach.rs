@@ -155,10 +155,6 @@ impl CallAttempts {
                     if let Some(call) = call {
                         self.terms.count(&picked, call);
                     }
-                    if let Some(proxied) = self.proxied.as_mut().filter(|_| self.excluded_nodes.is_empty()) {
-                        proxied.instance =
-                            picked.remote.map(|it| it.remote.node()).or_else(|| Some(self.node.id()));
-                    }
                     return Ok(endpoint);
                 }
                 (table.remotes().all(|remote| self.failed_nodes.contains(&remote.node())), !table.is_empty())

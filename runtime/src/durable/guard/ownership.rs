@@ -75,14 +75,16 @@ impl StoreGuard {
         let writes = self.health.writes();
         // A file without entities is still written to, for example by a backup's pause.
         let is_empty = self.record.lock().as_ref().is_some_and(|it| it.is_empty);
-        if writes != self.recorded_writes.load(Relaxed) && !is_empty {
-            self.advance(id, store).await;
+        if writes != self.recorded_writes.load(Relaxed)
+            && !is_empty
+            && Box::pin(self.advance_if(id, store, false)).await
+        {
             self.recorded_writes.store(writes, Relaxed);
         }
     }
 
     /// Notes that the store changes, so that the node can tell it from the copies made so far. A failure is only logged,
-    /// since the next write leads to another attempt.
+    /// since the next check makes another attempt.
     pub async fn advance(&self, id: StoreId, store: &dyn Owned) {
         Box::pin(self.advance_if(id, store, false)).await;
     }
@@ -100,9 +102,10 @@ impl StoreGuard {
         Ok(store.swap("", "").await?.as_deref().and_then(Owner::parse).and_then(|it| it.served_since()))
     }
 
-    async fn advance_if(&self, id: StoreId, store: &dyn Owned, is_import: bool) {
+    /// Returns `false` after a failure.
+    async fn advance_if(&self, id: StoreId, store: &dyn Owned, is_import: bool) -> bool {
         if !self.was_owned.load(Relaxed) {
-            return;
+            return true;
         }
         let advanced = self.next_generation(id, store, is_import).await;
         let changed = || {
@@ -110,10 +113,10 @@ impl StoreGuard {
             let generation = record.generation.max(advanced.clone().unwrap_or_default());
             Some(StoreRecord { generation, is_empty: false, ..record })
         };
-        if let Err(why) = self.change_record(changed).await.and(advanced) {
-            let service = &*self.service;
-            tracing::warn!(target: "qmesh::store", service, %why, "the generation of a store is not recorded");
-        }
+        let Err(why) = self.change_record(changed).await.and(advanced) else { return true };
+        let service = &*self.service;
+        tracing::warn!(target: "qmesh::store", service, %why, "the generation of a store is not recorded");
+        false
     }
 
     /// Returns the store's new generation. An older copy keeps its own, so that it is still recognized after a restart.

@@ -5,7 +5,7 @@ mod mailboxes;
 use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
 use qmesh::{
-    ControlClient,
+    ControlClient, ServiceInfo,
     policy::{Change, Drained, DrainedLoad, PolicyStatus},
 };
 use qmesh_services::mailbox;
@@ -211,7 +211,13 @@ async fn check(
         mailboxes::check(node, &drained.node, output).await?;
     }
     let mut affected = Vec::new();
-    for (service, nodes) in in_use {
+    // The routes of an HTTP service, for example, are in a companion that only instances with the same routes share.
+    let is_companion = |name: &String| {
+        let is_main =
+            |main: &ServiceInfo| name.strip_prefix(&main.name).is_some_and(|it| it.starts_with('.'));
+        services.iter().any(|it| it.name == *name && it.internal) && services.iter().any(is_main)
+    };
+    for (service, nodes) in in_use.into_iter().filter(|(service, _)| !is_companion(service)) {
         match nodes.iter().filter(|node| drained.covers(node, &service)).count() {
             0 => {}
             all if all == nodes.len() => return Err(last_instance(drained, &service).into()),

@@ -143,12 +143,7 @@ impl Proxy {
         }
         let Some(entry) = entry else { return response };
         entry.set_response(response.status(), response.headers());
-        response.map(|body| {
-            body.inspect_frame(move |frame| {
-                entry.add_bytes(frame.data_ref().map_or(0, bytes::Buf::remaining))
-            })
-            .boxed_unsync()
-        })
+        response.map(|body| body.inspect_frame(move |frame| entry.add_frame(frame)).boxed_unsync())
     }
 
     /// Whether the rules let a preflight reach the service. It has no token, so a refusal is nothing to report.
@@ -159,8 +154,8 @@ impl Proxy {
         request: &mut Request<Incoming>,
     ) -> bool {
         let Ok(Named { caller, .. }) = self.shared.identify(&auth.peer) else { return false };
-        let methods = self.client(service, &caller).restrict(request).await;
-        methods.iter().all(|method| self.shared.allows_named(&caller, service, method))
+        let is_allowed = |method: &str| self.shared.allows_named(&caller, service, method);
+        self.client(service, &caller).restrict(request, is_allowed).await.iter().all(is_allowed)
     }
 
     async fn pass(
@@ -210,7 +205,9 @@ impl Proxy {
         }
         let client = self.client(service, &named.caller);
         let exchange = Exchange {
-            methods: client.restrict(request).await,
+            methods: client
+                .restrict(request, |method| self.shared.allows_named(&named.caller, service, method))
+                .await,
             named,
             shared: Arc::clone(&self.shared),
             service: service.to_owned(),

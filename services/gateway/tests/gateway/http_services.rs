@@ -127,15 +127,15 @@ async fn a_client_can_neither_forge_nor_remove_the_gateways_headers() {
 }
 
 #[tokio::test]
-async fn other_sites_may_only_link_to_a_page() {
+async fn the_requests_of_other_sites_reach_the_service_unless_they_rebind_its_host() {
     let (mesh, _) = start(open_gateway().allow_origin("https://app.example")).await;
     let (foreign, page) = (("sec-fetch-site", "cross-site"), ("sec-fetch-dest", "document"));
     for (method, headers, status) in [
         ("GET", &[foreign, page][..], 200),
         ("GET", &[foreign, page, ("host", "other.example")], 403),
-        ("GET", &[foreign, ("sec-fetch-dest", "script")], 403),
-        ("POST", &[foreign, page, ("origin", "https://other.example")], 403),
-        ("POST", &[foreign, page, ("origin", "null")], 403),
+        ("GET", &[foreign, ("sec-fetch-dest", "script")], 200),
+        ("POST", &[foreign, page, ("origin", "https://other.example")], 200),
+        ("POST", &[foreign, page, ("origin", "null")], 200),
         ("POST", &[("sec-fetch-site", "same-origin"), page, ("origin", "null")], 200),
         ("POST", &[foreign, ("origin", "https://app.example")], 200),
     ] {

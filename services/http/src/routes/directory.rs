@@ -21,15 +21,14 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::Table;
-use crate::{
-    profile::{Profile, Route},
-    sticky::Sticky,
-};
+use crate::profile::{Profile, Route};
 
 /// What follows the service's name in its companion's.
 const INFIX: &str = ".routes_";
 /// The mark of the companion's description that holds the table.
 const MARK: &str = "routes";
+/// Maximum size of an announced table. Escaped, it still fits into a description.
+const TABLE_BYTES_MAX: usize = 1 << 20;
 /// Time that requests wait for a new table. Later ones are sent without it, and are not retried.
 const TABLE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// The delay between attempts to fetch a table.
@@ -38,12 +37,20 @@ const REFETCH_AFTER: Duration = Duration::from_millis(500);
 /// The table of an instance without a companion.
 static PLAIN: LazyLock<Arc<Table>> = LazyLock::new(|| Arc::new(Table::plain()));
 
-/// What callers need of a profile.
+/// What callers need of a profile. They ignore what a later version adds.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Announced {
-    routes: Vec<Route>,
-    operations: Vec<Route>,
-    sticky: Option<Sticky>,
+    routes: Vec<AnnouncedRoute>,
+    operations: Vec<AnnouncedRoute>,
+    sticky: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct AnnouncedRoute {
+    name: String,
+    methods: Vec<String>,
+    paths: Vec<String>,
+    idempotent: Option<bool>,
 }
 
 /// The companion, which is never called.
@@ -81,14 +88,34 @@ pub(crate) fn companion(
     if routes.is_empty() && operations.is_empty() && sticky.is_none() {
         return Ok(None);
     }
+    let [routes, operations] = [routes, operations].map(|all| {
+        let announce = |Route { name, methods, paths, idempotent, .. }| AnnouncedRoute {
+            name,
+            methods,
+            paths,
+            idempotent,
+        };
+        all.into_iter().map(announce).collect()
+    });
+    let sticky = sticky.map(|sticky| sticky.to_string());
     let text = serde_json::json!(Announced { routes, operations, sticky }).to_string();
+    if text.len() > TABLE_BYTES_MAX {
+        return Err(RawServerError::Name(
+            "the names and paths of the routes exceed 1 MiB; use fewer".to_owned(),
+        ));
+    }
     let description = Description {
         service: format!("{service}{INFIX}{:016x}", xxhash_rust::xxh3::xxh3_64(text.as_bytes())),
         docs: format!("The routes of the HTTP service {service}."),
         ..Description::default()
     };
     let description = description.with_marks(&[("internal", ""), (MARK, &text)]);
-    Ok(Some(RawServer::new(description, &[Codec::Protobuf], || Announcement)?.internal()))
+    let too_long = |_| {
+        RawServerError::Name(
+            "with routes or sticky sessions, a service's name has at most 76 characters".into(),
+        )
+    };
+    Ok(Some(RawServer::new(description, &[Codec::Protobuf], || Announcement).map_err(too_long)?.internal()))
 }
 
 impl RawService for Announcement {
@@ -101,6 +128,16 @@ impl Announced {
     pub(crate) fn read(text: &str) -> Result<Table, String> {
         let Self { routes, operations, sticky } =
             serde_json::from_str(text).map_err(|why| why.to_string())?;
+        let [routes, operations] = [routes, operations].map(|all| {
+            let read = |AnnouncedRoute { name, methods, paths, idempotent }| Route {
+                methods,
+                paths,
+                idempotent,
+                ..Route::new(name)
+            };
+            all.into_iter().map(read).collect()
+        });
+        let sticky = sticky.and_then(|sticky| sticky.parse().ok());
         Table::new(Profile { routes, operations, sticky, ..Profile::new() }).map_err(|why| why.0)
     }
 }

@@ -7,18 +7,19 @@ use std::borrow::Cow;
 
 use percent_encoding::percent_decode;
 
-/// Maximum bytes in the spellings of one request, with 64 more for each. Beyond it, the request may reach any route.
-const SPELLINGS_BYTES_MAX: usize = 128 << 10;
-/// What each spelling counts besides its length.
-const SPELLING_OVERHEAD_BYTES: usize = 64;
+/// Maximum bytes in the spellings of one request. Beyond it, a service with routes refuses the request.
+const SPELLINGS_BYTES_MAX: usize = 256 << 10;
+/// The least that a spelling counts, which limits their number.
+const SPELLING_BYTES_MIN: usize = 2 << 10;
 
-const STEPS: [fn(&str) -> String; 7] = [
+const STEPS: [fn(&str) -> String; 8] = [
     |path| decode(path, |byte| byte != b'/' && byte != b'%'),
     |path| decode(path, |_| true),
     merge_slashes,
     resolve_dots,
     |path| path.replace('\\', "/"),
     drop_parameters,
+    drop_authority,
     // Some servers decode before they look for the query, or use C strings.
     |path| path.split(['?', '#', '\0']).next().unwrap_or_default().to_owned(),
 ];
@@ -60,7 +61,7 @@ impl Budget {
     }
 
     fn spend(&mut self, path: &str) -> bool {
-        self.bytes_left = self.bytes_left.and_then(|it| it.checked_sub(path.len() + SPELLING_OVERHEAD_BYTES));
+        self.bytes_left = self.bytes_left.and_then(|it| it.checked_sub(path.len().max(SPELLING_BYTES_MIN)));
         !self.is_exhausted()
     }
 
@@ -122,4 +123,12 @@ fn resolve_dots(path: &str) -> String {
 fn drop_parameters(path: &str) -> String {
     let names = path.split('/').map(|segment| segment.split(';').next().unwrap_or_default());
     Vec::from_iter(names).join("/")
+}
+
+/// A URL parser reads `//host/admin` and `http://host/admin` as `/admin`.
+fn drop_authority(path: &str) -> String {
+    let Some((_, rest)) = path.split_once("//").filter(|(scheme, _)| !scheme.contains('/')) else {
+        return path.to_owned();
+    };
+    format!("/{}", rest.trim_start_matches('/').split_once('/').map_or("", |(_host, path)| path))
 }

@@ -16,9 +16,10 @@ fn reach_with(table: &Table, request: &str, headers: &[(&'static str, &'static s
     let headers =
         headers.iter().map(|(name, value)| (name.parse().unwrap(), HeaderValue::from_static(value)));
     let headers: HeaderMap = headers.collect();
-    let Reach { method, others } =
-        table.reach(contract::called_verb(&method, &headers), &method, path, &headers);
-    Vec::from_iter([method].into_iter().chain(others).map(|it| &*table.methods[it].name)).join(" ")
+    let Some(reach) = table.reach(contract::called_verb(&method, &headers), &method, path, &headers) else {
+        return "refused".to_owned();
+    };
+    Vec::from_iter(reach.all().map(|it| &*table.methods[it].name)).join(" ")
 }
 
 fn reach(table: &Table, request: &str) -> String {
@@ -79,6 +80,8 @@ fn another_spelling_of_a_path_reaches_its_route_too() {
         "/admin;v=1",
         "/admin%00",
         "/../admin",
+        "//host/admin/users",
+        "/\\host/admin",
     ] {
         assert!(reaches(&format!("GET {path}"), "get:admin"), "{path}");
     }
@@ -88,7 +91,8 @@ fn another_spelling_of_a_path_reaches_its_route_too() {
     assert_eq!(reach(&table, "GET /public/../other"), "get:public get");
     assert_eq!(reach(&table, "GET /public/a%2Fb//.c"), "get:public");
     let endless = format!("GET /public/%{}41", "25".repeat(5000));
-    assert!(reaches(&endless, "get:admin") && reaches(&endless, "get"));
+    assert_eq!(reach(&table, &endless), "refused");
+    assert_eq!(reach(&table, "GET /public/https%3A%2F%2Fa.example%2Fb%3Fc%3D%2520;d//e"), "get:public");
 }
 
 #[test]
@@ -97,7 +101,9 @@ fn headers_that_override_the_method_or_the_path_reach_their_routes_too() {
     let delete = [("x-http-method-override", "DELETE")];
     assert_eq!(reach_with(&table, "POST /orders/7", &delete), "post:read delete:remove");
     assert_eq!(reach_with(&table, "GET /orders/7", &delete), "delete:remove get:read");
-    assert_eq!(reach_with(&table, "GET /orders/7", &[("x-original-url", "/admin?a")]), "get:read get:admin");
+    for header in [("x-original-url", "/admin?a"), ("x_rewrite_url", "http://shop/admin")] {
+        assert!(reach_with(&table, "GET /orders/7", &[header]).ends_with(" get:admin"), "{header:?}");
+    }
 }
 
 #[test]

@@ -132,6 +132,7 @@ async fn statuses_are_retried_as_the_profile_says() {
         (shop().retry_on(on("404")), "GET /", (404, ""), 2),
         (shop().retry_on(on("503")), "POST /", (503, ""), 1),
         (with(route("GET").idempotent(false)), "GET /", (500, ""), 1),
+        (with(route("GET").idempotent(false)).route("all=/*".parse().unwrap()), "GET /a/..", (500, ""), 1),
         (with(route("PUT").idempotent(true)), "PUT /", (503, ""), 2),
         (shop(), "POST /", (200, "14"), 1),
         (with(route("POST").idempotent(true)), "POST /", (200, "14"), 2),
@@ -188,8 +189,34 @@ async fn instances_with_different_routes_share_the_requests() {
     let client = client(&mesh, CALLER);
     let bodies = join_all((0..40).map(|_| fetch(&client, get("/orders/7")))).await;
     assert!(["1", "2"].iter().all(|node| bodies.contains(&Ok(Bytes::from(*node)))), "{bodies:?}");
-    let methods = client.restrict(&mut get("/orders/7")).await;
-    assert_eq!(Vec::from_iter(methods.iter()), ["get:order", "get"]);
+    apply(&mesh, r#"deny = [{ callers = "*", calls = "web/order" }]"#).await;
+    assert_eq!(join_all((0..10).map(|_| status(&client, get("/orders/7")))).await, [403; 10]);
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_gateway_passes_a_route_that_one_instance_lacks_and_another_has_renamed() {
+    let mesh = serve(3, |node| {
+        let renamed = Profile::new().route("renamed=/orders/*".parse().unwrap());
+        let profile = [shop(), Profile::new(), renamed][node - 1].clone();
+        web_with(Router::new().fallback(move || async move { node.to_string() }), profile)
+    })
+    .await;
+    let client = client(&mesh, CALLER);
+    for _ in 0..20 {
+        let mut request = get("/orders/7");
+        let methods = client.restrict(&mut request, |method| method == "get:order").await;
+        assert_eq!(Vec::from_iter(methods.iter()), ["get:order"]);
+        assert_ne!(fetch(&client, request).await.unwrap(), "3");
+    }
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renamed_service_keeps_its_routes() {
+    let mesh = serve(1, |_| qmesh_http::server_with("first", echo(), shop()).unwrap().named("web")).await;
+    let methods = client(&mesh, CALLER).restrict(&mut get("/admin"), |_| true).await;
+    assert_eq!(Vec::from_iter(methods.iter()), ["get:admin"]);
     finish(mesh).await;
 }
 
@@ -197,7 +224,7 @@ async fn instances_with_different_routes_share_the_requests() {
 async fn an_instance_refuses_a_route_that_a_gateway_has_not_checked() {
     let mesh = serve(1, |_| web_with(echo(), shop())).await;
     let (client, mut request) = (client(&mesh, CALLER), get("/other"));
-    client.restrict(&mut request).await;
+    client.restrict(&mut request, |_| true).await;
     *request.uri_mut() = "/admin".parse().unwrap();
     assert_eq!(status(&client, request).await, StatusCode::SERVICE_UNAVAILABLE);
     finish(mesh).await;

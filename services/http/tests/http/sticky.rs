@@ -6,7 +6,7 @@ use axum::{Router, extract::Request};
 use futures_util::future::join_all;
 use http::{HeaderName, StatusCode, header::SET_COOKIE};
 use qmesh::testing::Mesh;
-use qmesh_http::{Client, Profile};
+use qmesh_http::{Client, Profile, Route};
 use tokio::time::sleep;
 
 use crate::fixture::*;
@@ -17,11 +17,13 @@ async fn start(sticky: &'static str, faults: &Counter) -> Mesh {
     serve(3, move |node| {
         let faults = faults.clone();
         let respond = move |request: Request| async move {
-            let fails = (node == SERVER && faults.get() % 2 == 1) || request.uri().path() == "/broken";
+            let (path, is_faulty) = (request.uri().path(), node == SERVER && faults.get() % 2 == 1);
+            let fails = is_faulty || path == "/broken" || request.uri().query() == Some("broken");
             (if fails { StatusCode::INTERNAL_SERVER_ERROR } else { StatusCode::OK }, node.to_string())
         };
-        let server =
-            web_with(Router::new().fallback(respond), Profile::new().sticky(sticky.parse().unwrap()));
+        let retried = Route::new("login").path("/login").retry_on("500".parse().unwrap());
+        let profile = Profile::new().route(retried).sticky(sticky.parse().unwrap());
+        let server = web_with(Router::new().fallback(respond), profile);
         server.version(if node == 3 { "2" } else { "1" })
     })
     .await
@@ -72,8 +74,16 @@ async fn a_session_keeps_its_instance_at_every_caller_until_that_stops() {
         let (client, sessions) = (client(&mesh, CALLER), &mut Session::many(60, header, value));
         let first = instances(sessions, &client).await;
         assert_eq!(BTreeSet::from_iter(&first).len(), 3, "{sticky}");
-        for _ in 0..10 {
-            assert_eq!(sessions[0].get(&client, "/broken").await.0, 500);
+        // Neither a path that is broken for all, nor one that is broken for one user, is retried or ejects an instance.
+        let elsewhere = first.iter().position(|instance| *instance != first[0]).unwrap();
+        let neighbour = first.iter().rposition(|instance| *instance == first[0]).unwrap();
+        for (user, path) in [(0, "/broken"), (neighbour, "/broken"), (0, "/?broken")].repeat(60) {
+            assert_eq!(
+                sessions[user].get(&client, path).await,
+                (StatusCode::INTERNAL_SERVER_ERROR, first[0]),
+                "{sticky}"
+            );
+            sessions[elsewhere].get(&client, "/").await;
         }
         assert_eq!(instances(sessions, &client).await, first, "{sticky}");
         assert_eq!(instances(sessions, &crate::fixture::client(&mesh, 2)).await, first, "{sticky}");
@@ -99,14 +109,14 @@ async fn sessions_leave_an_instance_that_is_ejected() {
         let (client, sessions) = (client(&mesh, CALLER), &mut Session::many(30, header, value));
         instances(sessions, &client).await;
         faults.add(1);
-        for _ in 0..10 {
-            for session in sessions.chunks_mut(1) {
-                instances(session, &client).await;
+        let mut failures = 0;
+        for _ in 0..20 {
+            for session in &mut *sessions {
+                failures += usize::from(session.get(&client, "/").await.0 != 200);
             }
         }
-        let retries = mesh.node(CALLER).counts().retries;
+        assert!(failures <= 40, "{sticky}: {failures} of 600");
         assert!(!instances(sessions, &client).await.contains(&SERVER));
-        assert_eq!(mesh.node(CALLER).counts().retries, retries, "{sticky}: they still go there first");
         finish(mesh).await;
     }
 }
@@ -124,4 +134,18 @@ async fn sessions_follow_the_shares_of_versions_and_the_weights() {
         assert_eq!(instances(sessions, &client).await, [2; 300], "{sticky}");
         finish(mesh).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_session_belongs_to_the_instance_that_has_answered_its_retry() {
+    let faults = Counter::default();
+    let mesh = start("cookie", &faults).await;
+    let (client, sessions) = (client(&mesh, CALLER), &mut Session::many(12, "cookie", "a=1"));
+    faults.add(1);
+    let logins = join_all(sessions.iter_mut().map(|it| it.get(&client, "/login"))).await;
+    let first = Vec::from_iter(logins.into_iter().map(|(_, instance)| instance));
+    assert!(mesh.node(CALLER).counts().retries > 0);
+    faults.add(1);
+    assert_eq!(instances(sessions, &client).await, first);
+    finish(mesh).await;
 }

@@ -55,7 +55,8 @@ pub(super) struct HttpArgs {
     /// server faults].
     #[arg(long, value_name = "STATUSES")]
     fail_on: Option<Statuses>,
-    /// The statuses after which an idempotent request goes to one other instance, or none [default: those that fail].
+    /// The statuses after which an idempotent request goes to one other instance, or none [default: those that fail,
+    /// or none with --sticky].
     #[arg(long, value_name = "STATUSES")]
     retry_on: Option<Statuses>,
     /// Keep a session at one instance: by a cookie that the mesh sets (cookie), or by the hash of cookie:NAME,
