@@ -41,6 +41,7 @@ pub use logs::{LogFilter, LogLevel, LogPage, LogRecord};
 pub use mesh::{MethodInfo, NodeInfo, ServiceInfo};
 pub use outline::{CallPart, Outline, OutlineRow};
 pub(crate) use stores::{StoreReport, UnusableStore};
+pub(crate) use traces::WITHHELD;
 pub use traces::{SpanInfo, TraceFilter, TraceInfo, TraceRow};
 pub(crate) use traffic::TapQuery;
 pub use traffic::{Flow, ServiceLoad, SessionLoad, Tap, TapRequest, Tapped, Traffic, Waiting};

@@ -81,6 +81,7 @@ routes.get("/cut", (request, response) => {
 routes.all("/drop", (_, response) => response.destroy());
 routes.get("/broken", (_, response) => response.writeHead(500).end());
 routes.get("/slow", (request, response) => setTimeout(() => response.end(), query(request).seconds * 1000));
+routes.post("/full", (request, response) => response.writeHead(413, { connection: "close" }).end("too large", () => request.socket.destroy()));
 routes.all("/hang", () => {});
 routes.get("/forged", (_, response) => response.writeHead(503, { "qmesh-outcome": "not_sent" }).end("the server's own"));
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks a name that is also a tunnel, requests that an h2c server declines, event streams in a drain, and more streams than a session has channels.
+"""Checks a name that is also a tunnel, requests that a server declines, event streams in a drain, and more streams than a session has channels.
 
     edges.py QMESH
 """
@@ -12,7 +12,7 @@ from collections import Counter
 from http.client import HTTPConnection, HTTPResponse, IncompleteRead
 from pathlib import Path
 
-from web import PATIENCE, Web, ask, free_port, wait, web
+from web import MIB, PATIENCE, Web, ask, free_port, run, wait, web
 
 # A server that declines every second request, by GOAWAY or by REFUSED_STREAM. It records the others.
 DECLINING = """
@@ -57,6 +57,16 @@ def check_declined(here: Web) -> None:
         before = int(ask(port, "GET", "/ran").body)
         response = ask(port, "POST", path)
         here.expect(response.status == 200 and int(ask(port, "GET", "/ran").body) == before + 1, f"{path}: {response}")
+
+
+def check_early_refusal(here: Web) -> None:
+    """The server answers an upload at once, and closes its connection while the node still writes."""
+    here.member(here.express(), "full")
+    port = here.forward("full", "--name", "to-full")
+    (here.files / "upload").write_bytes(bytes(8 * MIB))
+    curl = ["curl", "-s", "--noproxy", "*", "-H", "Expect:", "--data-binary", f"@{here.files}/upload", "-o", "/dev/null", "-w", "%{http_code}"]
+    statuses = Counter(run(*curl, f"http://127.0.0.1:{port}/full") for _ in range(40))
+    here.expect(statuses == {"413": 40}, f"refused uploads: {statuses}")
 
 
 def check_full_h2c_connection(here: Web) -> None:
@@ -135,6 +145,7 @@ def main() -> None:
     with web() as here:
         check_migration(here)
         check_declined(here)
+        check_early_refusal(here)
         check_full_h2c_connection(here)
         check_drains(here)
         check_streams(here)

@@ -119,6 +119,12 @@ def check_proxies(here: Web) -> None:
     here.expect(Counter(map(len, processes)) == {1: 16} and len(set().union(*processes)) == 2, f"by address: {processes}")
 
 
+def check_listed_cause(here: Web) -> None:
+    ask(here.forward("changing", "--name", "to-changing"), "GET", "/broken")
+    table = [here.qmesh, "trace", "--service", "changing", "--data-dir", f"{here.folder}/mesh"]
+    wait("the cause in the list of traces", lambda: "GET /broken: 500" in run(*table))
+
+
 def check_client_certificate(here: Web) -> None:
     """A browser presents its certificate for any page, so other sites stay restricted."""
     port, listed = free_port(), "https://listed.test"
@@ -177,8 +183,15 @@ def check_refusals(here: Web) -> None:
 
 def main() -> None:
     with web() as here:
-        for check in (check_openapi, check_drain, check_tls, check_proxies, check_client_certificate, check_grpc, check_other_hosts, check_refusals):
-            check(here)
+        check_openapi(here)
+        check_drain(here)
+        check_listed_cause(here)
+        check_tls(here)
+        check_proxies(here)
+        check_client_certificate(here)
+        check_grpc(here)
+        check_other_hosts(here)
+        check_refusals(here)
 
 
 if __name__ == "__main__":

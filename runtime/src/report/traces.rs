@@ -7,6 +7,9 @@ use serde_json::Value;
 
 use crate::collections::SortErased;
 
+/// Stands for a text that the reader may not see.
+pub(crate) const WITHHELD: &str = "withheld, since the service may refuse some callers; see `--trace-causes`";
+
 /// A retained call: the first call of its trace on the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -199,7 +202,9 @@ impl TraceRow {
                 continue;
             }
             call.key = call.key.or_else(|| server.key.clone());
-            if server.status == call.status && call.detail.is_empty() {
+            if server.status == call.status
+                && (call.detail.is_empty() || (call.detail == WITHHELD && !server.detail.is_empty()))
+            {
                 call.detail.clone_from(&server.detail);
                 call.code = server.code.clone().or(call.code);
             }

@@ -2,7 +2,6 @@
 
 use std::{io, time::Duration};
 
-use hyper_util::client::legacy::connect::{Connected, Connection};
 use qmesh::outside::WebConnector;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -69,9 +68,3 @@ impl Dialer {
 // === impl Duplex ===
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for S {}
-
-impl Connection for Box<dyn Duplex> {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}

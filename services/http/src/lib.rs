@@ -56,6 +56,7 @@ mod router;
 mod routes;
 mod service;
 mod sites;
+mod socket;
 mod statuses;
 mod sticky;
 mod telemetry;

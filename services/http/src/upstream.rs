@@ -21,9 +21,10 @@ use tower::{service_fn, util::BoxCloneSyncService};
 
 use crate::{
     body::{Body, cause},
-    dialer::{Dialer, Duplex},
+    dialer::Dialer,
     executor::InGroup,
     headers::{self, HEAD_BYTES_MAX, HEADERS_MAX},
+    socket::Socket,
     url::{ServerUrl, Transport},
     wire::{Interim, is_interim},
 };
@@ -43,7 +44,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// beyond the server's limit, even behind endless streams.
 const REQUESTS_PER_CONNECTION: usize = 100;
 
-type Pool = Client<BoxCloneSyncService<Uri, TokioIo<Box<dyn Duplex>>, std::io::Error>, Body>;
+type Pool = Client<BoxCloneSyncService<Uri, TokioIo<Socket>, std::io::Error>, Body>;
 
 /// The connections to one server.
 pub(crate) struct Upstream {
@@ -68,7 +69,7 @@ impl Upstream {
         let shared = Arc::new(dialer.clone());
         let connector = BoxCloneSyncService::new(service_fn(move |_any_host| {
             let dialer = Arc::clone(&shared);
-            async move { dialer.connect().await.map(TokioIo::new) }
+            async move { dialer.connect().await.map(Socket).map(TokioIo::new) }
         }));
         let mut builder = Client::builder(InGroup(tasks.clone()));
         builder

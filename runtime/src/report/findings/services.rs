@@ -148,7 +148,7 @@ pub(super) fn unserved(mesh_reports: &MeshReports) -> Vec<Finding> {
         let others = served.iter().copied().filter(|name| *name != service);
         let what = format!("{what}{}", names::did_you_mean(names::find(service, others)));
         let advice = format!(
-            "start a node that serves {service}: until then, each call of {service} waits until its timeout"
+            "start a node that serves {service}: until then, each call of {service} waits for it, and fails"
         );
         warning("unserved", service, what, advice)
     };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Recorder, RetainedSpan, TEXT_BYTES_MAX, store::RetainedTrace};
 use crate::{
-    report::{SpanInfo, TraceFilter, TraceInfo},
+    report::{SpanInfo, TraceFilter, TraceInfo, WITHHELD},
     telemetry::{
         names::{self, Status},
         open_telemetry::trace::{SpanKind, TraceId},
@@ -16,8 +16,6 @@ use crate::{
 const ANSWER_SPANS_MAX: usize = 1024;
 /// Maximum traces in one response.
 const ANSWER_TRACES_MAX: usize = 1024;
-/// Stands for a text that the reader may not see.
-const WITHHELD: &str = "withheld, since the service may refuse some callers; see `--trace-causes`";
 
 /// Whether the reader may see the data of a service, or else of the work outside all services.
 pub(crate) type MayRead<'a> = &'a dyn Fn(Option<&str>) -> bool;
