@@ -91,11 +91,12 @@ def check_deploy(here: Web, browser: Browser, port: int, deployments: list[Deplo
         page.evaluate(CHAT)
     groups = 0
     with ThreadPoolExecutor(1) as pool:
-        rolling = pool.submit(lambda: [deployment.roll() for deployment in deployments])
-        while not rolling.done():
+        rolling = [pool.submit(deployment.roll) for deployment in deployments]
+        while not rolling[-1].done():
             groups += 1
             add_group(here, admin, site, str(groups))
-        rolling.result()
+        for deploy in rolling:
+            deploy.result()
     admin.goto(f"{site}/admin/auth/group/")
     here.expect(f"{groups} groups" in admin.content(), f"{groups} groups were added: {admin.inner_text('body')}")
     for page in chats:
@@ -132,7 +133,8 @@ def main() -> None:
     with web() as here:
         subprocess.run([sys.executable, HERE / "shop_site.py"], cwd=here.folder, check=True)
         port, pem = free_port(), f"{here.folder}/gateway.pem"
-        run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=test", "-out", pem, "-keyout", f"{pem}.key")
+        key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+        run("openssl", "req", "-x509", *key, "-subj", "/CN=test", "-out", pem, "-keyout", f"{pem}.key")
         here.node(
             *("gateway", str(port), "--without-proof", "anonymous", "--gateway-allow", "site/*,chat/*", "--access-log", "access.log"),
             *("--gateway-http", "site=shop.test,chat=chat.test,chat=listed.test,chat=partner.test,chat=unknown.test"),

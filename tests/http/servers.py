@@ -104,7 +104,8 @@ def check_proxies(here: Web) -> None:
     for _ in range(2):
         here.member(here.express(), "echo", "--sticky", "address", "--openapi-file", "echo.yaml")
     port = free_port()
-    here.node("gateway", str(port), "--without-proof", "anonymous", "--gateway-http", "echo=/app", "--gateway-allow", "echo/*", "--gateway-trusted-proxy", "127.0.0.2/32")
+    published = ["--gateway-http", "echo=/app", "--gateway-allow", "echo/*"]
+    here.node("gateway", str(port), "--without-proof", "anonymous", *published, "--gateway-trusted-proxy", "127.0.0.2/32")
     wait("the service", lambda: ask(port, "GET", "/app/").status == 200)
 
     def through(proxy: str, client: str, path: str, *options: str) -> str:
@@ -141,8 +142,9 @@ def check_grpc(here: Web) -> None:
     """The mesh's own failures are gRPC statuses, so that a call that may have run does not look like UNAVAILABLE."""
     here.member(here.express("h2c"), "rpc", scheme="h2c")
     with grpc.insecure_channel(f"127.0.0.1:{here.forward('rpc', '--name', 'to-rpc')}", [("grpc.enable_http_proxy", 0)]) as channel:
+        hang: grpc.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary("/hang")
         try:
-            channel.unary_unary("/hang")(b"", timeout=PATIENCE, metadata=[("qmesh-timeout-ms", "300")])
+            hang(b"", timeout=PATIENCE, metadata=(("qmesh-timeout-ms", "300"),))
             here.expect(False, "a call without a response succeeds")
         except grpc.RpcError as error:
             here.expect(error.code() == grpc.StatusCode.DEADLINE_EXCEEDED, f"a timeout is {error.code()}")

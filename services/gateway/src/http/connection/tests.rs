@@ -11,7 +11,10 @@ use super::*;
 use crate::{
     dispatch::access::RequestAuth,
     gateway::Gateway,
-    http::{certificate::Source, files::Files, origins::Origins, publications::Publications},
+    http::{
+        certificate::Source, files::Files, origins::Origins, publications::Publications,
+        trusted_proxies::TrustedProxies,
+    },
 };
 
 async fn gateway_that_trusts_loopback() -> (Node, Arc<Shared>) {
@@ -28,7 +31,13 @@ async fn plaintext_from_other_hosts_reaches_only_the_health_check() {
     let (_node, shared) = gateway_that_trusts_loopback().await;
     let origins = Arc::new(Origins::new(&[], &[]).unwrap());
     let (router, certificate) = (
-        Arc::new(Router::new(&shared, origins, Files::default(), Publications::default())),
+        Arc::new(Router::new(
+            &shared,
+            origins,
+            Files::default(),
+            Publications::default(),
+            TrustedProxies::new(&[]).unwrap(),
+        )),
         Arc::new(Certificate::open(Source::Mesh).unwrap()),
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
