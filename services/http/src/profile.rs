@@ -1,11 +1,16 @@
 //! What the mesh knows about an application: its routes, the meaning of its statuses, and its sessions.
 
+mod openapi;
+
 use std::str::FromStr;
 
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::{routes::openapi, statuses::Statuses, sticky::Sticky};
+use crate::{contract::VERBS, statuses::Statuses, sticky::Sticky};
+
+/// Maximum length of a route's name.
+const NAME_BYTES_MAX: usize = 100;
 
 /// The routes of an application, the meaning of its statuses, and its sessions. It deserializes from the file of
 /// `qmesh expose --routes`.
@@ -157,5 +162,16 @@ impl FromStr for Route {
         };
         let methods = methods.split(['|', ',', ' ']).filter(|method| !method.is_empty());
         Ok(methods.fold(Self::new(name.trim()), Self::method).path(path.trim_end()))
+    }
+}
+
+pub(crate) fn check_name(name: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
+        Err(format!("a name has up to {NAME_BYTES_MAX} lowercase letters, digits and `_`"))
+    } else if VERBS.contains(&name) {
+        Err("rules use this name for all requests of a method; choose another".to_owned())
+    } else {
+        Ok(())
     }
 }

@@ -4,7 +4,6 @@
 //! timeouts, retries and telemetry, so a released or outdated caller gains no right.
 
 pub(crate) mod directory;
-pub(crate) mod openapi;
 mod pattern;
 pub(crate) mod spellings;
 mod tree;
@@ -16,12 +15,9 @@ use http::{HeaderMap, Method};
 use self::{pattern::Pattern, tree::Tree};
 use crate::{
     contract::{self, SAFE_VERBS, VERBS},
-    profile::{Profile, ProfileError, Route},
+    profile::{Profile, ProfileError, Route, check_name},
     statuses::Statuses,
 };
-
-/// Maximum length of a route's name.
-const NAME_BYTES_MAX: usize = 100;
 
 /// The routes of a profile, ready for requests.
 #[derive(Debug)]
@@ -198,17 +194,6 @@ impl Table {
 /// Some servers take the path from these headers. CGI reads `_` as `-`.
 fn is_path_override(name: &str) -> bool {
     name.ends_with("url") && matches!(&*name.replace('_', "-"), "x-original-url" | "x-rewrite-url")
-}
-
-fn check_name(name: &str) -> Result<(), String> {
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
-        Err(format!("a name has up to {NAME_BYTES_MAX} lowercase letters, digits and `_`"))
-    } else if VERBS.contains(&name) {
-        Err("rules use this name for all requests of a method; choose another".to_owned())
-    } else {
-        Ok(())
-    }
 }
 
 // === impl Reach, MeshMethod, Route ===

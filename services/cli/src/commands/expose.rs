@@ -31,7 +31,7 @@ const SUPERVISED_CHECK_EVERY: Duration = Duration::from_secs(1);
 #[command(after_help = "Examples:
   qmesh expose http://127.0.0.1:8000 --as orders --health /healthz
   qmesh expose http://127.0.0.1:3000 --as shop -- npm start
-  qmesh expose http+unix:///run/app.sock --as app --openapi /openapi.json --sticky cookie
+  qmesh expose http+unix:///run/app.sock --as app --sticky cookie
   qmesh expose tcp://127.0.0.1:5432 --as db
 
 With a URL of HTTP, each request is one call, which the mesh balances, retries and measures. Any other address \

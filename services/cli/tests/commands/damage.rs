@@ -26,7 +26,7 @@ async fn verify(host: &Host, args: &[&str]) -> (i32, Value) {
 async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     let host = Host::new();
     let path = |name| host.path().join(name).to_str().unwrap().to_owned();
-    let (file, truncated, new) = (path("file"), path("cut"), path("new"));
+    let (file, headless, new) = (path("file"), path("headless"), path("new"));
     let first = start_mailbox_node(&host, &file).await;
     for number in 1..=20 {
         host.json(&["mailbox", "send", "cli", &format!("payload-{number:02}")]).await;
@@ -38,8 +38,10 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     assert_eq!(verify(&host, &[&file]).await.0, 0);
 
     let mut bytes = std::fs::read(&file).unwrap();
-    let third = bytes.windows(10).position(|text| text == b"payload-03").unwrap();
-    bytes[third] ^= 1;
+    // A checkpoint copies a row from the journal into the tables.
+    while let Some(third) = bytes.windows(10).position(|text| text == b"payload-03") {
+        bytes[third] ^= 1;
+    }
     std::fs::write(&file, &bytes).unwrap();
     let (code, found) = verify(&host, &[&file]).await;
     assert_eq!((code, &found["damaged_rows"], &found["problems"]), (1, &json!(1), &json!([])));
@@ -49,16 +51,17 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     second.signal("TERM");
     assert_eq!(second.exited().await, 0);
 
-    bytes.truncate(3 << 20);
-    std::fs::write(&truncated, &bytes).unwrap();
-    let refused = host.run(&["mailbox", "serve", "--name", "post", "--file", &truncated]).await;
+    bytes[..4096].fill(0);
+    std::fs::write(&headless, &bytes).unwrap();
+    let refused = host.run(&["mailbox", "serve", "--name", "post", "--file", &headless]).await;
     assert!(refused.code == 1 && refused.stderr.contains("qmesh mailbox verify"), "{refused:?}");
-    let salvaged = host.run(&["mailbox", "verify", &truncated, "--salvage", &new]).await;
+    let salvaged = host.run(&["mailbox", "verify", &headless, "--salvage", &new]).await;
     assert!(salvaged.code == 1 && salvaged.stdout.contains("so may mailbox settings"), "{salvaged:?}");
-    assert!(std::fs::read(&truncated).unwrap() == bytes);
-    let again = host.run(&["mailbox", "verify", &truncated, "--salvage", &new]).await;
+    assert!(std::fs::read(&headless).unwrap() == bytes);
+    let again = host.run(&["mailbox", "verify", &headless, "--salvage", &new]).await;
     assert!(again.code == 1 && again.stderr.contains("exists already"), "{again:?}");
-    let _third = start_mailbox_node(&host, &new).await;
+    std::fs::rename(&new, &file).unwrap();
+    let _third = start_mailbox_node(&host, &file).await;
     let forgotten = host.run(&["mailbox", "forget", "post"]).await;
     assert_eq!(forgotten.code, 0, "{forgotten:?}");
     assert_eq!(count(&host, &["peek", "--max", "99"]).await, 19);

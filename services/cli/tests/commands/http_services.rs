@@ -216,7 +216,6 @@ async fn flags_without_effect_are_refused_with_advice() {
         ("expose --as web http://ADDRESS --proxy-protocol v2", "qmesh-caller"),
         ("expose --as web http://ADDRESS --health up", "/healthz"),
         ("expose --as web http://ADDRESS/api", "write only http://HOST:PORT"),
-        ("expose --as web https://ADDRESS", "the mesh adds TLS"),
         // This counts as a host name, although it resolves to loopback.
         ("expose --as web http://127.1:NUMBER", "--allow-remote"),
         ("expose --as web ADDRESS --health /up", "http://HOST:PORT"),

@@ -55,7 +55,7 @@ pub(super) static PROBES: &[Probe] = probes! {
         "Fail fast": fail_fast, "fail_fast";
         "Once": once, "idempotency_key";
         "Version": version, "service_version service.testers";
-        "Timeout": own_timeout, "timeout qmesh-timeout-ms";
+        "Timeout": own_timeout, "timeout qmesh-timeout-ms grpc-timeout";
         "Retries": own_retries, "retries";
         "timeout": policy_timeout, ".service service.timeout service.method method.timeout";
         "retries": policy_retries, "service.retries method.retries";

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use heck::ToSnakeCase as _;
 use serde_json::Value;
 
-use super::{NAME_BYTES_MAX, check_name};
-use crate::profile::Route;
+use super::{NAME_BYTES_MAX, Route, check_name};
 
 /// The keys of a path item that hold operations.
 const METHODS: [&str; 9] = ["get", "head", "options", "post", "put", "patch", "delete", "trace", "query"];
@@ -14,7 +13,7 @@ const METHODS: [&str; 9] = ["get", "head", "options", "post", "put", "patch", "d
 const SUFFIX_BYTES: usize = 8;
 
 /// `base` replaces the paths of the document's servers.
-pub(crate) fn add_operations(
+pub(super) fn add_operations(
     routes: &mut Vec<Route>,
     document: &Value,
     base: Option<&str>,
