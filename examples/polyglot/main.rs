@@ -1,4 +1,4 @@
-//! The Rust service that the services in Python and Node call. See `docs/interop/polyglot.md`.
+//! The Rust service that the services in Python and Node call. See `README.md`.
 
 use std::process::ExitCode;
 

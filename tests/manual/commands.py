@@ -27,7 +27,12 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PARTS = ("start", "guides", "interop", "operate", "reference")
-MANUAL = [ROOT / "README.md", ROOT / "docs/README.md", *(page for part in PARTS for page in sorted((ROOT / "docs" / part).glob("*.md")))]
+MANUAL = [
+    ROOT / "README.md",
+    ROOT / "docs/README.md",
+    *(page for part in PARTS for page in sorted((ROOT / "docs" / part).glob("*.md"))),
+    ROOT / "examples/polyglot/README.md",
+]
 PAGE_SECONDS = 150
 PAGES_AT_ONCE = 3
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The worker from docs/guides/workers.md loses nothing, although it is killed at random and a mailbox node is killed once.
+"""The worker from docs/guides/consumers.md loses nothing, although it is killed at random and a mailbox node is killed once.
 
     worker.py QMESH [SEEDS [FIRST]]
 """
@@ -16,7 +16,7 @@ from pathlib import Path
 from nodes import agree, seeds, stage, wait
 from post import TOKENS, Post
 
-PAGE = Path(__file__).parents[2] / "docs/guides/workers.md"
+PAGE = Path(__file__).parents[2] / "docs/guides/consumers.md"
 JOBS = 80
 
 

@@ -1,11 +1,17 @@
-//! The two protocol pages agree with the golden vectors.
+//! The protocol pages agree with the golden vectors.
 
 use std::{collections::BTreeMap, fs};
 
 use qmesh_test_support::golden;
 
 /// The pages that explain the golden vectors.
-const PAGES: [&str; 2] = ["protocol/nodes.md", "protocol/gossip.md"];
+const PAGES: [&str; 5] = [
+    "protocol/nodes.md",
+    "protocol/identity.md",
+    "protocol/sessions.md",
+    "protocol/calls.md",
+    "protocol/gossip.md",
+];
 
 /// The examples in the pages: blocks of hexadecimal digits, in which `#` starts a comment.
 fn examples() -> BTreeMap<String, Vec<u8>> {
