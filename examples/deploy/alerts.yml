@@ -1,4 +1,4 @@
-# Alert rules for one mesh, scraped as the job `qmesh`. tests/deploy/alerts.yml has their tests.
+# Alert rules for one mesh, scraped as the job `qmesh`. tests/e2e/deploy/alerts.yml has their tests.
 groups:
   - name: qmesh
     rules:

@@ -29,7 +29,7 @@ from pathlib import Path
 from release import EXECUTABLE, ROOT, archive, build, commit_date, glibc, licences, run, strip, write
 
 PYTHON = ROOT / "services/python"
-NODE = ROOT / "services/node"
+NODE = ROOT / "services/typescript"
 OWN_LICENCES = ["LICENSE-MIT", "LICENSE-APACHE"]
 NOTICES = "LICENSES-OF-DEPENDENCIES"
 NPM_ARCHITECTURES = {"x86_64": "x64", "amd64": "x64", "aarch64": "arm64", "arm64": "arm64"}

@@ -89,7 +89,7 @@ async fn the_embedded_store_passes_the_suite() {
 async fn a_file_keeps_its_identity_and_its_salvaged_copy_has_another() {
     let folder = tempfile::tempdir().unwrap();
     let [new, upgraded, salvaged] = ["new", "upgraded", "salvaged"].map(|name| folder.path().join(name));
-    let earlier = zstd::decode_all(&include_bytes!("../../tests/messages/mailboxes-3.db.zst")[..]).unwrap();
+    let earlier = zstd::decode_all(&include_bytes!("../../builtin/tests/messages/mailboxes-3.db.zst")[..]).unwrap();
     std::fs::write(&upgraded, earlier).unwrap();
     let id = async |path: &Path| {
         let mut store = Embedded::file(path);
@@ -176,9 +176,9 @@ async fn blocks_of_many_small_rows_agree_with_a_map_also_after_a_power_cut() {
 
 #[tokio::test]
 async fn a_power_cut_at_any_sync_of_an_upgrade_loses_nothing() {
-    upgrade_with_power_cuts(include_bytes!("../../tests/messages/mailboxes-1.db.zst"), 8).await;
-    upgrade_with_power_cuts(include_bytes!("../../tests/messages/mailboxes-2.db.zst"), 8).await;
-    upgrade_with_power_cuts(include_bytes!("../../tests/messages/mailboxes-3.db.zst"), 9).await;
+    upgrade_with_power_cuts(include_bytes!("../../builtin/tests/messages/mailboxes-1.db.zst"), 8).await;
+    upgrade_with_power_cuts(include_bytes!("../../builtin/tests/messages/mailboxes-2.db.zst"), 8).await;
+    upgrade_with_power_cuts(include_bytes!("../../builtin/tests/messages/mailboxes-3.db.zst"), 9).await;
 }
 
 async fn upgrade_with_power_cuts(compressed: &[u8], count: usize) {

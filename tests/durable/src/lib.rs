@@ -1,6 +1,6 @@
 //! The services and stores that the tests and benchmarks of durable entities share.
 
-#[path = "../../../examples/examples/bank/account.rs"]
+#[path = "../../../examples/bank/account.rs"]
 pub mod account;
 pub mod broken;
 pub mod orders;

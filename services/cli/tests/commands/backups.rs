@@ -1,6 +1,6 @@
 //! `qmesh backup`, `qmesh restore` and `qmesh state pause`, with a bank whose entities call each other.
 
-#[path = "../../../../examples/examples/bank/account.rs"]
+#[path = "../../../../examples/bank/account.rs"]
 #[expect(unreachable_pub, reason = "libraries share the file")]
 mod account;
 #[path = "../../../../tests/durable/src/teller.rs"]

@@ -1,4 +1,4 @@
-//! The GopherPipe port, tested with bytes from real clients. `tests/gopherpipe` checks the values with Go
+//! The GopherPipe port, tested with bytes from real clients. `tests/e2e/gateway/go` checks the values with Go
 //! itself.
 
 mod client;

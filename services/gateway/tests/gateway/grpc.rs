@@ -1,4 +1,4 @@
-//! gRPC, gRPC-Web and Connect on the wire. The scripts in `tests/gateway` use third-party clients.
+//! gRPC, gRPC-Web and Connect on the wire. The scripts in `tests/e2e/gateway` use third-party clients.
 
 mod client;
 mod codes;

@@ -2,9 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
-#[path = "../../../../examples/examples/gateway/basket.rs"]
+#[path = "../../../../examples/gateway/basket.rs"]
 mod basket;
-#[path = "../../../../examples/examples/gateway/contract.rs"]
+#[path = "../../../../examples/gateway/contract.rs"]
 pub mod contract;
 mod entities;
 mod fixture;

@@ -1,4 +1,4 @@
-//! The browser WebSocket, tested with handwritten frames. `tests/gateway/js` uses the real client. The first
+//! The browser WebSocket, tested with handwritten frames. `tests/e2e/gateway/js` uses the real client. The first
 //! byte of a frame is its type, such as 6 (cancel), 10 (open), 11 (answer) or 12 (failed);
 //! `docs/protocol/browser.md` lists all types.
 

@@ -1,4 +1,4 @@
-//! The TypeScript generated from contracts. `tests/gateway/js/package.test.mjs` compiles `use.ts` against it
+//! The TypeScript generated from contracts. `tests/e2e/gateway/js/package.test.mjs` compiles `use.ts` against it
 //! with tsc.
 
 #![expect(missing_docs, reason = "the contracts have comments only where the output has to show them")]

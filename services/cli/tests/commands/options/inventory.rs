@@ -90,7 +90,7 @@ fn every_option_policy_key_and_way_in_the_source_has_its_cells() {
         names_after(headers.lines(), "&str = \""),
         names_after(read("services/gateway/src/protocols.rs").lines(), "mod "),
         names_after(read("services/gateway/src/lib.rs").lines(), "mod "),
-        names_after(read("services/src/lib.rs").lines(), "pub mod "),
+        names_after(read("services/builtin/src/lib.rs").lines(), "pub mod "),
         policy_keys("", ""),
         policy_keys("service", "[service.\"a.A\"]"),
         policy_keys("method", "[service.\"a.A\".method.run]"),
