@@ -19,6 +19,9 @@ built=$CARGO_TARGET_DIR/debug
 qmesh=$built/qmesh
 venv=$CARGO_TARGET_DIR/python
 python=$venv/bin/python
+pytest=("$python" -m pytest --quiet)
+# Runs a program of tests/e2e, given as e2e.SUBJECT.NAME.
+module=(env "PYTHONPATH=$PWD/tests:$PWD/services/python/src" "$python" -m)
 # npm packages stay outside the source tree, because some tests search that tree.
 linters=$CARGO_TARGET_DIR/node
 nats=$CARGO_TARGET_DIR/nats
