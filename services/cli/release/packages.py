@@ -35,6 +35,16 @@ NOTICES = "LICENSES-OF-DEPENDENCIES"
 NPM_ARCHITECTURES = {"x86_64": "x64", "amd64": "x64", "aarch64": "arm64", "arm64": "arm64"}
 # A larger binary is a debug build, for which speed matters more than size.
 RELEASE_BYTES_MAX = 100_000_000
+BINARY_README = """\
+# {name}
+
+{description}
+
+Install it as an optional dependency beside `@qmesh/node` of the same version. `npx qmesh --help` then lists
+the commands. In qmesh's repository, `docs/start/typescript.md` is the tutorial, and the code is in `services/cli`.
+
+The licence is MIT or Apache-2.0, at your option.
+"""
 
 
 @dataclass(frozen=True)
@@ -183,7 +193,11 @@ def npm_binary(contents: Contents, version: str, work: Path) -> Path:
         # Yarn cannot run a binary from its zip files.
         "preferUnplugged": True,
     }
-    for file, text in (contents.licences | {"package.json": json.dumps(manifest, indent=2) + "\n"}).items():
+    texts = {
+        "package.json": json.dumps(manifest, indent=2) + "\n",
+        "README.md": BINARY_README.format_map(manifest),
+    }
+    for file, text in (contents.licences | texts).items():
         write(package / file, text)
     path = work / f"qmesh-{name}-{version}.tgz"
     archive(package, "package", path, contents.date, contents.compression_level)
