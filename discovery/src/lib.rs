@@ -59,6 +59,8 @@ mod suspicions;
 #[cfg_attr(not(feature = "chitchat"), expect(dead_code, reason = "only chitchat has these events"))]
 mod tally;
 
+#[doc(hidden)]
+pub use self::neighbours::{FULL_MESH_MAX, SESSION_IDLE_TIMEOUT};
 #[cfg(feature = "mdns")]
 pub use self::seeds::Mdns;
 pub use self::{

@@ -1,8 +1,15 @@
 //! Selects the peers that a node stays connected to when the mesh is too large to connect every pair.
 
+use std::time::Duration;
+
 use qmesh_transport::NodeId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+/// Maximum size of a fully connected mesh. In a larger mesh, a node keeps sessions with its neighbours and
+/// with relays, and opens others on demand.
+pub const FULL_MESH_MAX: usize = 16;
+/// How long such an on-demand session may be unused before a node offers to close it. The next call dials again.
+pub const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The seed of the hash that determines a node's position on the second ring.
 const RING_SEED: u64 = 2;
 

@@ -288,10 +288,9 @@ impl Filter {
         if self.nodes.get(&id).is_some_and(|known| known.is_superseded(generation)) {
             return Ok(DigestVerdict::Superseded);
         }
-        if let Some(evicted) = self.evicted.get_mut(&id).filter(|evicted| evicted.heartbeat == 0) {
-            evicted.heartbeat = entry.heartbeat;
-        }
-        if self.evicted.get(&id).is_some_and(|evicted| id == from || entry.heartbeat > evicted.heartbeat) {
+        if let Some(evicted) = self.evicted.get_mut(&id)
+            && (id == from || advance_heartbeat(&mut evicted.heartbeat, entry.heartbeat))
+        {
             self.evicted.remove(&id);
         }
         if id != from || self.needs_eviction_first(id, generation) {
@@ -472,6 +471,14 @@ fn heartbeat_max(generation: u64, clock_error: Duration, now: UnixTime) -> u64 {
     age.saturating_mul(HEARTBEATS_PER_MS_MAX)
 }
 
+/// Raises the `highest` known heartbeat, and returns whether a report by any node is a sign of life. The first one is
+/// only a baseline, since the node may have died long ago.
+fn advance_heartbeat(highest: &mut u64, reported: u64) -> bool {
+    let is_fresh = *highest != 0 && reported > *highest;
+    *highest = reported.max(*highest);
+    is_fresh
+}
+
 // === impl Run ===
 
 impl Run {
@@ -485,20 +492,18 @@ impl Run {
         }
     }
 
-    /// Records a reported heartbeat, and returns whether it is a sign of life. The first heartbeat reported
-    /// by other nodes is not, since the node may have died long ago. The first heartbeat that the node
+    /// Records a reported heartbeat, and returns whether it is a sign of life. The first heartbeat that the node
     /// reports itself always counts.
     fn record_heartbeat(&mut self, heartbeat: u64, is_direct: bool, now: Instant) -> bool {
         let has_grown = heartbeat > self.heartbeat;
         let is_fresh_and_direct = is_direct && (has_grown || self.heard_directly_at.is_none());
-        let is_fresh = is_fresh_and_direct || (has_grown && self.heartbeat != 0);
+        let is_fresh = advance_heartbeat(&mut self.heartbeat, heartbeat) || is_fresh_and_direct;
         if is_fresh_and_direct {
             self.heard_directly_at = Some(now);
         }
         if is_fresh {
             self.heard_at = Some(now);
         }
-        self.heartbeat = self.heartbeat.max(heartbeat);
         is_fresh
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh_discovery::{Carrier, GopherMap, neighbours};
+use qmesh_discovery::{Carrier, FULL_MESH_MAX, GopherMap, SESSION_IDLE_TIMEOUT, neighbours};
 use qmesh_transport::NodeId;
 use tokio::{
     sync::Notify,
@@ -22,10 +22,6 @@ use tokio::{
 const DELAY: Duration = Duration::from_millis(1);
 /// The time within which a requested session opens.
 const DIAL_TIME: Duration = Duration::from_millis(10);
-/// The time after which a session that no node needs is closed.
-const IDLE_TIME: Duration = Duration::from_secs(30);
-/// The size up to which every pair of nodes has a session.
-const FULL_MESH_MAX: usize = 16;
 
 /// The messages in flight, and the [`GopherMap`] (gossip layer) of each live node.
 #[derive(Default)]
@@ -85,13 +81,13 @@ impl Network {
         loop {
             sleep(DIAL_TIME).await;
             let mut needed = std::mem::take(&mut *self.dials.lock());
-            if swept_at.elapsed() >= IDLE_TIME / 4 {
+            if swept_at.elapsed() >= SESSION_IDLE_TIMEOUT / 4 {
                 (versions, swept_at) = (BTreeMap::new(), Instant::now());
                 needed.extend(&*self.seeds.lock());
                 self.sessions
                     .lock()
                     .values_mut()
-                    .for_each(|peers| peers.retain(|_, at| at.elapsed() < IDLE_TIME));
+                    .for_each(|peers| peers.retain(|_, at| at.elapsed() < SESSION_IDLE_TIMEOUT));
             }
             for (id, map) in &*self.live_nodes.lock() {
                 let version = map.directory().version();

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, future::pending, sync::Arc, time::Duration};
 
-use qmesh_discovery::neighbours;
+use qmesh_discovery::{FULL_MESH_MAX, SESSION_IDLE_TIMEOUT, neighbours};
 use qmesh_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -13,11 +13,6 @@ use crate::{
     wire::{control, link::Link, messages::control::Kind, path_kind::PathKind},
 };
 
-/// Maximum size of a fully connected mesh. In a larger mesh, a node keeps sessions with its neighbours and
-/// with relays, and opens others on demand.
-pub(super) const FULL_MESH_MAX: usize = 16;
-/// How long a session may be unused before this node offers to close it. The next call dials again.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for idle sessions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between test dials, which check that an idle session could be reopened. They repeat until one
@@ -83,7 +78,7 @@ pub(super) async fn wait_for_agreement(node: &NodeInner, peer: &Peer, link: &Lin
             control::send(&link.control, Kind::Rest(true));
             return;
         }
-        if used_at.elapsed() >= IDLE_TIMEOUT {
+        if used_at.elapsed() >= SESSION_IDLE_TIMEOUT {
             // Offer to close the session. `Rest(false)` is the offer, and `Rest(true)` accepts it.
             control::send(&link.control, Kind::Rest(false));
             used_at = Instant::now();
@@ -110,5 +105,5 @@ fn is_needed(node: &NodeInner, peer: &Peer, link: &Link) -> bool {
         || link.has_streams()
         || link.has_pending_queries()
         || node.is_draining()
-        || node.routes().were_used_for_peer(peer.id(), IDLE_TIMEOUT)
+        || node.routes().were_used_for_peer(peer.id(), SESSION_IDLE_TIMEOUT)
 }

@@ -11,6 +11,7 @@
 
 use std::{convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration};
 
+use qmesh_discovery::FULL_MESH_MAX;
 use qmesh_transport::{Address, NodeId};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,7 +22,6 @@ use crate::{
             attempts::Dialled,
             dial::DialProblem,
             hello::GreetedSession,
-            idle::FULL_MESH_MAX,
             observed::{OBSERVED_MAX, is_punchable},
         },
     },

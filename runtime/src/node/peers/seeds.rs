@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use qmesh_discovery::SeedSource;
+use qmesh_discovery::{FULL_MESH_MAX, SeedSource};
 use qmesh_transport::{Address, NodeId};
 use tokio::time::{sleep, timeout};
 
@@ -18,7 +18,6 @@ use crate::{
         peers::{
             attempts,
             dial::DialProblem,
-            idle::FULL_MESH_MAX,
             peer::{DialFailure, DialFailureKind},
         },
     },
