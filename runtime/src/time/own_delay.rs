@@ -26,11 +26,6 @@ pub struct Waited<T> {
 }
 
 impl<T> Waited<T> {
-    /// Whether to repeat the work, if the attempt with this number has failed. The first has the number 1.
-    pub fn should_retry(&self, attempt: u32) -> bool {
-        self.own_delay > OWN_DELAY_MAX && attempt < ATTEMPTS_MAX
-    }
-
     /// Adds this process's delay to the reason of a failure, if it may have caused the failure.
     pub fn explain(&self, why: &str) -> String {
         if self.own_delay <= OWN_DELAY_MAX {
@@ -51,6 +46,24 @@ pub async fn timeout_while_running<T>(limit: Duration, work: impl Future<Output 
         remaining -= slice;
         if output.is_some() || remaining.is_zero() {
             return Waited { output, own_delay };
+        }
+    }
+}
+
+/// Like [`timeout_while_running`], but starts the work again if a stall of this process may have made it fail or time
+/// out. Returns the result of the last attempt.
+pub async fn retry_after_stalls<F: Future>(
+    limit: Duration,
+    start: impl Fn() -> F,
+    is_retryable: impl Fn(&F::Output) -> bool,
+) -> Waited<F::Output> {
+    let mut attempts = 0;
+    loop {
+        let waited = timeout_while_running(limit, start()).await;
+        attempts += 1;
+        let has_failed = waited.output.as_ref().is_none_or(&is_retryable);
+        if !has_failed || waited.own_delay <= OWN_DELAY_MAX || attempts == ATTEMPTS_MAX {
+            return waited;
         }
     }
 }

@@ -2,9 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use qmesh::{
-    __cli::own_delay::timeout_while_running, About, ActorInfo, ControlClient, ControlError, NodeInfo,
-};
+use qmesh::{__cli::own_delay::retry_after_stalls, About, ActorInfo, ControlClient, ControlError, NodeInfo};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -79,15 +77,11 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 /// Connects again if the session ended while this command could not run. A failed liveness probe
 /// restarts the node.
 async fn ask_despite_delays(target: &Target) -> anyhow::Result<Reports> {
-    let mut attempt = 1;
-    loop {
-        // The dial and the queries have time limits of their own.
-        let mut waited = timeout_while_running(Duration::MAX, Box::pin(ask(target))).await;
-        match waited.output.take().expect("there is no time limit") {
-            Err(error) if error.is::<ControlError>() && waited.should_retry(attempt) => attempt += 1,
-            reports => return reports,
-        }
-    }
+    let has_lost_session =
+        |reports: &anyhow::Result<Reports>| reports.as_ref().is_err_and(anyhow::Error::is::<ControlError>);
+    // The dial and the queries have time limits of their own.
+    let waited = retry_after_stalls(Duration::MAX, || Box::pin(ask(target)), has_lost_session).await;
+    waited.output.expect("there is no time limit")
 }
 
 async fn ask(target: &Target) -> anyhow::Result<Reports> {

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use qmesh::{__cli::own_delay::timeout_while_running, Address, ControlClient, ControlError, DialError};
+use qmesh::{__cli::own_delay::retry_after_stalls, Address, ControlClient, ControlError, DialError};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{identity::NamedIdentity, vacancy};
@@ -90,14 +90,11 @@ async fn attempt(
     candidate: Candidate,
     time_limit: Duration,
 ) -> Result<ControlClient, Vec<FailedAttempt>> {
-    let mut dials = 1;
-    let dialled = loop {
-        let mut waited = timeout_while_running(time_limit, dial(&caller, &candidate.address)).await;
-        match waited.output.take().unwrap_or_else(|| Err(Cause::Other("no answer".to_owned()))) {
-            Err(_) if waited.should_retry(dials) => dials += 1,
-            Err(Cause::Other(why)) => break Err(Cause::Other(waited.explain(&why))),
-            dialled => break dialled,
-        }
+    let mut waited =
+        retry_after_stalls(time_limit, || dial(&caller, &candidate.address), Result::is_err).await;
+    let dialled = match waited.output.take().unwrap_or_else(|| Err(Cause::Other("no answer".to_owned()))) {
+        Err(Cause::Other(why)) => Err(Cause::Other(waited.explain(&why))),
+        dialled => dialled,
     };
     let mut client = dialled.map_err(|why| vec![FailedAttempt { candidate, why }])?;
     // A slow issuer must not make the node count as unreachable, so this is outside of the time limit.
