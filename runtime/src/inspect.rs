@@ -29,4 +29,6 @@ pub use self::{
     table::{PAGE_ROWS, Row, Table},
     view::{Block, View},
 };
+#[doc(hidden)]
+pub use crate::report::findings::count;
 pub use crate::report::{Finding, Inspected, Inspection};

@@ -199,7 +199,7 @@ impl NodeInner {
         let calls = endpoints.iter().map(|endpoint| (endpoint.depth(), endpoint.name()));
         let calls = calls.filter(|(depth, _)| *depth > 0);
         let mut what = self.drain().streams();
-        what.extend(calls.map(|(depth, service)| format!("{} of {service}", count(depth as u64, "call"))));
+        what.extend(calls.map(|(depth, service)| format!("{} of {service}", count(depth, "call"))));
         if self.drain().waits_for_work() {
             what.push("the program's own work".to_owned());
         }

@@ -27,10 +27,6 @@ pub(crate) fn silence(node: &str, why: &str) -> Cell {
     warning(format!("{node} did not answer, so these numbers omit it: {why}"))
 }
 
-pub(crate) fn count(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
 pub(crate) fn payload_cell(payload: &Content) -> Cell {
     match payload {
         Content::Text(text) => text.into(),

@@ -107,10 +107,7 @@ impl Drain {
         for (_, ServedStream { service, method, caller }) in &*self.streams.lock() {
             *counts.entry(format!("{service}/{method} called by {}", caller.name())).or_insert(0_usize) += 1;
         }
-        counts
-            .into_iter()
-            .map(|(which, open)| format!("{} of {which}", count(open as u64, "stream")))
-            .collect()
+        counts.into_iter().map(|(which, open)| format!("{} of {which}", count(open, "stream"))).collect()
     }
 
     /// The number of open streams of a service.

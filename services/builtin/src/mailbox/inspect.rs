@@ -12,13 +12,13 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use qmesh::{
     CallError, Code, Context, Outcome, Reason, Role, Server, ServiceClient as _, Status,
-    inspect::{Finding, Inspection, Request, View},
+    inspect::{Finding, Inspection, Request, View, count},
 };
 use tokio::time::timeout;
 
 use self::list::Listing;
 use crate::{
-    inspection::{count, only_operators, warning},
+    inspection::{only_operators, warning},
     mailbox::{
         MailboxError, NodeReport, SERVICE,
         access::{Operators, Rights, console_node},

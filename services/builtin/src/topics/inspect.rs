@@ -4,11 +4,11 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
 use qmesh::{
     Code, Context, ErrorCode as _, Server, Status,
-    inspect::{Action, Cell, InputKind, Inspection, Request, Row, Table, View},
+    inspect::{Action, Cell, InputKind, Inspection, Request, Row, Table, View, count},
 };
 
 use crate::{
-    inspection::{count, muted, only_operators, payload_cell, silence, warning},
+    inspection::{muted, only_operators, payload_cell, silence, warning},
     topics::{
         Event, NodeReport, Publication, Published, SERVICE, TopicError, Topics, WhenSlow,
         report::overview,
@@ -81,11 +81,7 @@ impl Inspect for Handler {
             published.map_err(|why| status(&self.topics.name_blocker(why)))?;
         Ok(match subscribers {
             0 => "Published to no subscribers.".to_owned(),
-            _ => format!(
-                "Published to {} on {}.",
-                count(subscribers.into(), "subscriber"),
-                count(nodes.into(), "node")
-            ),
+            _ => format!("Published to {} on {}.", count(subscribers, "subscriber"), count(nodes, "node")),
         })
     }
 }
@@ -140,8 +136,7 @@ fn totals(reports: &[NodeReport]) -> View {
     let sum = |of: fn(&NodeReport) -> u64| reports.iter().map(of).fold(0, u64::saturating_add);
     let topics = BTreeSet::from_iter(reports.iter().flat_map(|it| &it.topics).map(|row| &row.topic));
     let nodes = count(sum(|it| it.silent.is_none().into()), "node");
-    let mut view =
-        View::new("Topics").note(muted(format!("{} on {nodes}", count(topics.len() as u64, "topic"))));
+    let mut view = View::new("Topics").note(muted(format!("{} on {nodes}", count(topics.len(), "topic"))));
     view.notes.extend(reports.iter().filter_map(|it| Some(silence(&it.node, it.silent.as_ref()?))));
     let (subscriptions, listed) = (sum(|it| it.subscriptions), sum(|it| it.subscribers.len() as u64));
     if listed < subscriptions {

@@ -1,16 +1,12 @@
 //! Formats counts, durations and suggested commands.
 
-use std::{env, fmt::Display, path::Path, time::Duration};
+use std::{env, path::Path, time::Duration};
 
 use qmesh::HumanDuration;
+pub use qmesh::inspect::count;
 
 /// How many digits of a trace's id are shown. They are enough to tell traces apart.
 pub const TRACE_CHARS: usize = 12;
-
-/// A count with its noun: `1 node`, `2 nodes`.
-pub fn count<N: Display + PartialEq + From<u8>>(count: N, singular: &str) -> String {
-    if count == N::from(1) { format!("1 {singular}") } else { format!("{count} {singular}s") }
-}
 
 /// Keeps stored text on one line, and free of escape sequences.
 pub fn escaped(text: &str) -> String {

@@ -3,12 +3,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use qmesh::{HumanDuration, inspect::Finding};
-
-use crate::{
-    inspection::count,
-    mailbox::{MailboxRow, NodeReport},
+use qmesh::{
+    HumanDuration,
+    inspect::{Finding, count},
 };
+
+use crate::mailbox::{MailboxRow, NodeReport};
 
 /// Duration of a store operation after which the store is reported as stalled.
 const STALLED_MS: u64 = 3000;

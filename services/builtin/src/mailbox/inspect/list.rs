@@ -2,12 +2,12 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use qmesh::inspect::{Cell, Finding, PAGE_ROWS, Request, Row, Table, Tone, View};
+use qmesh::inspect::{Cell, Finding, PAGE_ROWS, Request, Row, Table, Tone, View, count};
 use serde::{Deserialize, Serialize};
 
 use super::findings;
 use crate::{
-    inspection::{count, muted, silence, warning},
+    inspection::{muted, silence, warning},
     mailbox::{MailboxRow, NodeReport},
 };
 
@@ -71,7 +71,7 @@ impl Listing {
 
 pub(super) fn view(reports: &[NodeReport], listings: &[Listing]) -> View {
     let sum = |of: fn(&Listing) -> u64| listings.iter().map(of).sum::<u64>();
-    let nodes = count(reports.iter().filter(|it| it.silent.is_none()).count() as u64, "node");
+    let nodes = count(reports.iter().filter(|report| report.silent.is_none()).count(), "node");
     let mut view = View::new(TITLE).note(muted(match sum(|it| it.mailboxes) {
         0 => "No mailbox has messages or receivers. Try: qmesh mailbox send billing 'invoice 7'".to_owned(),
         1 => format!("1 mailbox on {nodes}"),
