@@ -21,8 +21,8 @@ const REMAINING_LEVELS: &str = ">";
 
 /// A trie of values, keyed by filter and id.
 #[derive(Debug)]
-pub(super) struct FilterTree<T> {
-    values: BTreeMap<u64, T>,
+pub(super) struct FilterTree<K, V> {
+    values: BTreeMap<K, V>,
     children: BTreeMap<Box<str>, Self>,
 }
 
@@ -89,13 +89,13 @@ pub(crate) fn matches(filter: &str, topic: &str) -> bool {
     levels.next().is_none()
 }
 
-impl<T> FilterTree<T> {
-    pub(super) fn insert(&mut self, filter: &str, id: u64, value: T) {
+impl<K: Copy + Ord, V> FilterTree<K, V> {
+    pub(super) fn insert(&mut self, filter: &str, id: K, value: V) {
         let node = filter.split('.').fold(self, |node, level| node.children.entry(level.into()).or_default());
         node.values.insert(id, value);
     }
 
-    pub(super) fn remove(&mut self, filter: &str, id: u64) {
+    pub(super) fn remove(&mut self, filter: &str, id: K) {
         let (level, rest) = first_level(filter);
         let Some(child) = self.children.get_mut(level) else { return };
         match rest {
@@ -107,18 +107,18 @@ impl<T> FilterTree<T> {
         }
     }
 
-    /// Passes the values of all filters that match a valid topic to `found`.
-    pub(super) fn find(&self, topic: &str, found: &mut impl FnMut(&T)) {
+    /// Passes the ids and values of all filters that match a valid topic to `found`.
+    pub(super) fn find(&self, topic: &str, found: &mut impl FnMut(K, &V)) {
         let (level, rest) = first_level(topic);
         self.children
             .get(REMAINING_LEVELS)
             .into_iter()
-            .flat_map(|all| all.values.values())
-            .for_each(&mut *found);
+            .flat_map(|all| &all.values)
+            .for_each(|(id, value)| found(*id, value));
         for child in [level, ANY_LEVEL].into_iter().filter_map(|level| self.children.get(level)) {
             match rest {
                 Some(rest) => child.find(rest, found),
-                None => child.values.values().for_each(&mut *found),
+                None => child.values.iter().for_each(|(id, value)| found(*id, value)),
             }
         }
     }
@@ -128,9 +128,27 @@ fn first_level(name: &str) -> (&str, Option<&str>) {
     name.split_once('.').map_or((name, None), |(level, rest)| (level, Some(rest)))
 }
 
+/// Checks that a tree finds the filters that [`matches()`] accepts, and is empty after their removal.
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(super) fn assert_tree_agrees(topic: &str, filters: &[&str]) {
+    let mut tree = FilterTree::default();
+    for (id, filter) in filters.iter().enumerate() {
+        tree.insert(filter, id, *filter);
+    }
+    let mut found = Vec::new();
+    tree.find(topic, &mut |id, filter| found.push((id, *filter)));
+    found.sort_unstable();
+    let wanted = filters.iter().copied().enumerate().filter(|(_, filter)| matches(filter, topic));
+    assert_eq!(found, Vec::from_iter(wanted));
+    for (id, filter) in filters.iter().enumerate() {
+        tree.remove(filter, id);
+    }
+    assert!(tree.children.is_empty());
+}
+
 // === impl FilterTree ===
 
-impl<T> Default for FilterTree<T> {
+impl<K, V> Default for FilterTree<K, V> {
     fn default() -> Self {
         Self { values: BTreeMap::new(), children: BTreeMap::new() }
     }
@@ -164,20 +182,7 @@ mod tests {
     fn the_tree_finds_the_filters_that_match_and_forgets_removed_ones() {
         let names = (vec("([ab*]\\.){0,2}[ab*>]", 0..12), "([ab]\\.){0,3}[ab]");
         qmesh_test_support::seeded::run(&names, |(filters, topic)| {
-            let mut tree = FilterTree::default();
-            filters
-                .iter()
-                .enumerate()
-                .for_each(|(number, filter)| tree.insert(filter, number as u64, number));
-            let mut found = Vec::new();
-            tree.find(&topic, &mut |number| found.push(*number));
-            found.sort_unstable();
-            let wanted: Vec<_> = (0..filters.len()).filter(|at| matches(&filters[*at], &topic)).collect();
-            assert_eq!(found, wanted);
-            for (number, filter) in filters.iter().enumerate() {
-                tree.remove(filter, number as u64);
-            }
-            assert!(tree.children.is_empty());
+            assert_tree_agrees(&topic, &Vec::from_iter(filters.iter().map(String::as_str)));
         });
     }
 }

@@ -1,7 +1,7 @@
 //! The frames, names and headers of topics, as fuzz targets.
 
 use crate::topics::{
-    filters::{FilterTree, check_filter, check_topic, matches},
+    filters::{assert_tree_agrees, check_filter, check_topic},
     frames::Frame,
     message::Parts,
 };
@@ -29,12 +29,6 @@ pub fn services_topic_names(bytes: &[u8]) {
     let Some((topic, filters)) = text.split_once(' ').filter(|(topic, _)| check_topic(topic).is_ok()) else {
         return;
     };
-    let filters = Vec::from_iter((0..8).zip(filters.split(' ').filter(|it| check_filter(it).is_ok())));
-    let (mut tree, mut found) = (FilterTree::default(), Vec::new());
-    filters.iter().for_each(|(id, filter)| tree.insert(filter, *id, *id));
-    tree.find(topic, &mut |id| found.push(*id));
-    found.sort_unstable();
-    assert!(filters.iter().filter(|(_, filter)| matches(filter, topic)).map(|(id, _)| id).eq(&found));
-    filters.iter().for_each(|(id, filter)| tree.remove(filter, *id));
-    tree.find(topic, &mut |id| panic!("filter {id} was removed"));
+    let filters = filters.split(' ').filter(|filter| check_filter(filter).is_ok());
+    assert_tree_agrees(topic, &Vec::from_iter(filters.take(8)));
 }

@@ -105,7 +105,7 @@ struct Reader {
     /// The subscriptions that the node has confirmed in this epoch.
     feeds: BTreeMap<u64, Arc<Feed>>,
     /// The subscriptions outside groups that the node has confirmed on the current stream.
-    tree: FilterTree<Arc<Feed>>,
+    tree: FilterTree<u64, Arc<Feed>>,
     /// A cache of the lookups in `tree`, by topic.
     routes: HashMap<Box<str>, Vec<Arc<Feed>>>,
     /// How many subscriptions had ended when `feeds` was last pruned.
@@ -344,7 +344,7 @@ impl Reader {
                     self.routes.clear();
                 }
                 let ungrouped = self.routes.entry(topic.into()).or_default();
-                self.tree.find(topic, &mut |feed| ungrouped.push(Arc::clone(feed)));
+                self.tree.find(topic, &mut |_id, feed| ungrouped.push(Arc::clone(feed)));
                 ungrouped
             }
         };

@@ -43,7 +43,7 @@ const COUNTED_MAX: usize = 1000;
 pub(super) struct Table {
     targets: Slab<Target>,
     /// The keys of `targets`, by filter. A *target* is a local or remote subscription.
-    tree: FilterTree<usize>,
+    tree: FilterTree<usize, ()>,
     /// The targets on this node, by the ids of their subscriptions.
     local_targets: BTreeMap<u64, usize>,
     followers: Slab<Follower>,
@@ -192,9 +192,9 @@ impl Table {
     fn add_route(&mut self, topic: &str) -> Result<(), TopicError> {
         check_topic(topic)?;
         let (mut ungrouped, mut groups) = (Vec::new(), BTreeMap::<&str, Vec<usize>>::new());
-        self.tree.find(topic, &mut |key| match &self.targets[*key].request.group {
-            Some(group) => groups.entry(group).or_default().push(*key),
-            None => ungrouped.push(*key),
+        self.tree.find(topic, &mut |key, ()| match &self.targets[key].request.group {
+            Some(group) => groups.entry(group).or_default().push(key),
+            None => ungrouped.push(key),
         });
         let blocking_targets =
             ungrouped.iter().copied().filter(|key| self.targets[*key].is_blocking()).collect();
@@ -240,7 +240,7 @@ impl Table {
 
     fn add(&mut self, id: u64, request: Subscribe, location: Location) -> usize {
         let key = self.targets.vacant_key();
-        self.tree.insert(&request.filter, key as u64, key);
+        self.tree.insert(&request.filter, key, ());
         self.routes.clear();
         self.targets.insert(Target {
             id,
@@ -257,7 +257,7 @@ impl Table {
 
     fn remove(&mut self, key: usize) {
         let target = self.targets.remove(key);
-        self.tree.remove(&target.request.filter, key as u64);
+        self.tree.remove(&target.request.filter, key);
         self.routes.clear();
     }
 
@@ -416,7 +416,7 @@ impl Table {
     pub(super) fn rows(&self) -> Vec<TopicRow> {
         let row = |TopicCounter { topic, messages }: &TopicCounter| {
             let mut subscribers = 0;
-            self.tree.find(topic, &mut |key| subscribers += u64::from(self.targets[*key].is_live));
+            self.tree.find(topic, &mut |key, ()| subscribers += u64::from(self.targets[key].is_live));
             let (published, per_second, is_retained) =
                 (messages.total, messages.per_second, self.last_values.has(topic));
             TopicRow { topic: topic.clone(), published, per_second, subscribers, is_retained }

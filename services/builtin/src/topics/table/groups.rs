@@ -21,8 +21,8 @@ impl Table {
     ) -> bool {
         let (parts, mut members) = (message.parts(), Vec::new());
         let offer = Offer { parts, retained_at: None, origin };
-        self.tree.find(parts.topic, &mut |key| {
-            members.extend((self.targets[*key].request.group.as_deref() == Some(group)).then_some(*key));
+        self.tree.find(parts.topic, &mut |key, ()| {
+            members.extend((self.targets[key].request.group.as_deref() == Some(group)).then_some(key));
         });
         members.sort_by_cached_key(|key| {
             let member = &self.targets[*key];
