@@ -63,6 +63,14 @@ pub fn put_number(output: &mut Vec<u8>, mut number: u64) {
     output.push(number.to_le_bytes()[0]);
 }
 
+/// Appends unsigned integers of a Yjs message, without their count.
+#[cfg(feature = "documents")]
+pub(crate) fn put_numbers(output: &mut Vec<u8>, numbers: impl IntoIterator<Item = u64>) {
+    for number in numbers {
+        put_number(output, number);
+    }
+}
+
 /// Appends bytes of a Yjs message, after their length.
 pub fn put_bytes(output: &mut Vec<u8>, bytes: &[u8]) {
     put_number(output, bytes.len() as u64);

@@ -11,7 +11,7 @@ use super::update::{
 };
 use crate::{
     error::Error,
-    lib0::{Decoder, put_bytes, put_number},
+    lib0::{Decoder, put_bytes, put_number, put_numbers},
 };
 
 /// Makes each plain value a buffer with its encoding. Other opaque content becomes binary, and a hook becomes an
@@ -111,9 +111,7 @@ fn rewrite(
     let (mut output, clients) = (Vec::new(), update.blocks.iter().rev().filter(|(_, it)| !it.is_empty()));
     put_number(&mut output, clients.clone().count() as u64);
     for (client, blocks) in clients {
-        for number in [blocks.len() as u64, *client, blocks[0].clocks.start.into()] {
-            put_number(&mut output, number);
-        }
+        put_numbers(&mut output, [blocks.len() as u64, *client, blocks[0].clocks.start.into()]);
         for block in blocks {
             let start = output.len();
             output.extend_from_slice(&block.encoded[..block.encoded.len() - block.body.len()]);

@@ -8,7 +8,7 @@ use super::{
     cost::{Budget, timed},
     update::{self, Id, Update},
 };
-use crate::{error::Error, lib0::put_number};
+use crate::{error::Error, lib0::put_numbers};
 
 /// An update with no more blocks and deletions leaves the order of its splits to yrs.
 const UNORDERED_EDITS_MAX: usize = 4;
@@ -107,7 +107,7 @@ fn inside<'a>(clocks: &'a [u32], range: &Range<u32>) -> &'a [u32] {
 
 fn numbers<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
     let mut output = Vec::with_capacity(8 * N);
-    numbers.into_iter().for_each(|it| put_number(&mut output, it));
+    put_numbers(&mut output, numbers);
     output
 }
 

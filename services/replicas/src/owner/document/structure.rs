@@ -16,7 +16,7 @@ use std::{
 use super::update::{Block, Content, Id, Parent, Update, merged};
 use crate::{
     error::Error,
-    lib0::{malformed, put_number},
+    lib0::{malformed, put_number, put_numbers},
     limits::within_memory,
 };
 
@@ -294,16 +294,12 @@ impl Structure {
         put_number(&mut output, inserting.clone().count() as u64);
         for (client, new) in inserting {
             let blocks = &update.blocks[client][new.clone()];
-            for number in [blocks.len() as u64, *client, blocks[0].clocks.start.into()] {
-                put_number(&mut output, number);
-            }
+            put_numbers(&mut output, [blocks.len() as u64, *client, blocks[0].clocks.start.into()]);
             for Block { clocks, encoded, .. } in blocks {
                 if self.span(Id { client: *client, clock: clocks.end - 1 }).list.is_some() {
                     output.extend_from_slice(encoded);
                 } else {
-                    [0, (clocks.end - clocks.start).into()]
-                        .into_iter()
-                        .for_each(|it| put_number(&mut output, it));
+                    put_numbers(&mut output, [0, (clocks.end - clocks.start).into()]);
                 }
             }
         }
@@ -318,10 +314,8 @@ impl Structure {
         for (client, ranges) in deletions {
             let numbers =
                 ranges.iter().flat_map(|range| [range.start, range.end - range.start].map(u64::from));
-            [client, ranges.len() as u64]
-                .into_iter()
-                .chain(numbers)
-                .for_each(|it| put_number(&mut output, it));
+            put_numbers(&mut output, [client, ranges.len() as u64]);
+            put_numbers(&mut output, numbers);
         }
         Admitted { update: output, order, is_complete }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     error::Error,
-    lib0::{Decoder, put_number},
+    lib0::{Decoder, put_numbers},
 };
 
 /// Maximum clients in a document's tombstone. Beyond it, those of the earliest deletions are forgotten.
@@ -27,9 +27,10 @@ impl Tombstone {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (mut row, head) = (Vec::new(), [self.revision, self.clients.len() as u64]);
+        let mut row = Vec::new();
+        put_numbers(&mut row, [self.revision, self.clients.len() as u64]);
         let clients = self.clients.iter().flat_map(|(client, revision)| [*client, *revision]);
-        head.into_iter().chain(clients).for_each(|number| put_number(&mut row, number));
+        put_numbers(&mut row, clients);
         row
     }
 
