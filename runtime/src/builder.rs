@@ -1,6 +1,7 @@
 //! The builder of a node: its identity, addresses, seeds and services.
 
 mod listening;
+mod local_client;
 #[cfg(feature = "mdns")]
 mod local_network;
 
@@ -10,23 +11,19 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use qmesh_discovery::{
-    AnnounceError, Announcement, GopherMap, NodeState, SeedError, SeedSource, StartError as GossipError,
-};
-use qmesh_transport::{
-    Address, BindError, Credentials, Identity, IdentityError, Issuer, Listener, MemoryNetwork,
-};
+use qmesh_discovery::{Announcement, GopherMap, NodeState, SeedSource, StartError as GossipError};
+use qmesh_transport::{Address, Credentials, Identity, IdentityError, Issuer, Listener, MemoryNetwork};
 use tokio::sync::mpsc;
 
 use crate::{
     call::Caller,
     client::Routes,
-    config::{Config, ConfigError},
+    config::Config,
     control::{canaries, server::ControlServer},
     events::{self, EventLog, MeshEvent},
     handle::Node,
     node::{
-        NodeInner, Parts, ROOT, StateStore,
+        NodeInner, Parts, ROOT, StartError, StateStore,
         addresses::{self, InitialAddresses},
         data_dir::{DataDir, DataDirError},
         lockout::Lockout,
@@ -90,60 +87,18 @@ pub struct NodeBuilder {
     telemetry: Telemetry,
 }
 
-/// An error starting a node. No part of the node is left running.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum StartError {
-    /// The builder was given no identity.
-    #[error("node `{0}` has no identity: for development, add .identity(Identity::dev(\"./.qmesh\")?)")]
-    NoIdentity(String),
-    /// A setting is out of range.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The identity is not valid.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The node cannot listen on an address.
-    #[error(transparent)]
-    Bind(#[from] BindError),
-    /// The node listens on a wildcard address and has no address to advertise: none was configured, and the
-    /// host does not have exactly one usable network interface.
-    #[error(
-        "{0} is a wildcard address, which peers cannot dial: add .advertise(…) with an address that others can reach"
-    )]
-    NothingToAdvertise(Address),
-    /// The data directory is not usable.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// A thread for one of the [`shards`](Config::shards) could not be started.
-    #[error("cannot start a shard thread: {0}")]
-    Shards(#[source] std::io::Error),
-    /// Gossip cannot start.
-    #[error(transparent)]
-    Gossip(#[from] GossipError),
-    /// A seed source cannot start.
-    #[error(transparent)]
-    Seeds(#[from] SeedError),
-    /// A service cannot start.
-    #[error("service {name}: {reason}")]
-    Service {
-        /// The name of its contract.
-        name: &'static str,
-        /// The cause of the error.
-        reason: String,
-    },
-    /// The services do not fit into the node's record in the directory.
-    #[error(transparent)]
-    Announce(#[from] AnnounceError),
-    /// An internal component of the node cannot start.
-    #[error("{0}")]
-    Part(String),
-}
-
 /// The credentials and the locked directory for a node name that no other process on this host uses.
 struct ClaimedName {
     credentials: Credentials,
     data_dir: Option<DataDir>,
+}
+
+impl Node {
+    /// Creates a builder for a node. The name must be unique in the mesh, and is part of the node's
+    /// certificate.
+    pub fn builder(name: impl Into<String>) -> NodeBuilder {
+        NodeBuilder::new(name.into())
+    }
 }
 
 impl NodeBuilder {

@@ -60,11 +60,9 @@ pub use stored::{Storable, StoredCall};
 pub use stream_call::StreamCall;
 
 use qmesh_discovery::NodeRecord;
-use qmesh_transport::{Authority, Identity, MemoryNetwork};
 
 use crate::{
     __private::{Answers, Forms, Returns, StreamForms, Upload},
-    builder::StartError,
     call::{Caller, Failure, key::CallKey},
     client::{
         invocation::Invocation,
@@ -74,9 +72,8 @@ use crate::{
     },
     codec::Codec,
     contract::{Reference, Remote},
-    handle::Node,
     layer::{CallLayer, LayerSide, Layers},
-    node::{NodeInner, Target},
+    node::{NodeInner, StartError, Target},
     service::{Contract, Endpoint, Serve, Server, StreamReply},
 };
 
@@ -98,7 +95,15 @@ struct ClientCore {
     route: Arc<Route>,
     pinning: Option<Arc<Pinning>>,
     /// The private node of a [`ServiceClient::local`] client.
-    _own_node: Option<Node>,
+    _own_node: Option<NodeOwner>,
+}
+
+/// Keeps a node running until it is dropped.
+pub(crate) type NodeOwner = Arc<dyn Send + Sync>;
+
+/// A server that can start a private node for [`ServiceClient::local`]. The builder implements it.
+pub(crate) trait StartAlone {
+    fn start_alone(self) -> impl Future<Output = Result<(Arc<NodeInner>, NodeOwner), StartError>> + Send;
 }
 
 /// Methods common to all clients that `#[qmesh::service]` generates, such as `ChatClient`.
@@ -366,7 +371,7 @@ impl<C: Contract> Client<C> {
         node: Arc<NodeInner>,
         service: &str,
         target: Option<Target>,
-        own_node: Option<Node>,
+        own_node: Option<NodeOwner>,
     ) -> Self {
         let codec = if C::PROTOBUF.is_some() { Codec::Protobuf } else { Codec::Exact };
         let route = routing::routes::route_of(&node, service, target, C::METHODS, codec, None);
@@ -381,10 +386,9 @@ impl<C: Contract> Client<C> {
     where
         C: Serve<S>,
     {
-        let identity = Identity::issued_by(&Authority::ephemeral("local")?);
-        let (network, name) = (MemoryNetwork::new(0), Arc::clone(&server.settings.name));
-        let node = Node::builder("local").identity(identity).memory(&network).serve(server).start().await?;
-        Ok(Self::with_node(Arc::clone(node.inner()), &name, None, Some(node)))
+        let name = Arc::clone(&server.settings.name);
+        let (node, owner) = server.start_alone().await?;
+        Ok(Self::with_node(node, &name, None, Some(owner)))
     }
 
     fn pinned(&self) -> Self {

@@ -39,73 +39,50 @@
 //! [`Server::durable`](crate::Server::durable) has the guarantees. In production, pass it `Configured` from the
 //! crate `qmesh-store`, for a file or PostgreSQL. [`Store`] and [`Table`] are for authors of other stores.
 
-mod activation;
 mod admin;
-mod backup;
-mod barrier;
-mod burst;
-mod catalog;
-mod confirmation;
-mod context;
+mod commits;
 mod definition;
-mod deletion;
 mod derives;
-mod entity;
-mod find;
-mod gated;
+mod format;
 mod guard;
-mod held;
 mod idempotency;
 mod index;
-mod jobs;
-mod lookup;
-mod outbox;
-mod pause;
-mod postponed;
 mod raw;
-mod read_ahead;
-mod record;
-mod row_ids;
-mod rows;
 mod scanner;
-mod scrub;
 mod server;
 mod service;
 mod shards;
-mod shared_keys;
 mod store;
-mod store_change;
-mod stored_reply;
-mod stuck;
-mod terms;
-mod turn;
-mod waker;
-mod work;
-mod writer;
-mod written;
+mod turns;
 
 #[doc(hidden)]
 pub use self::derives::DerivesSerdeAndDescribe;
+#[doc(hidden)]
 pub use self::{
-    activation::Activation,
-    catalog::Catalog,
+    definition::UNSTORED_KEYWORDS,
+    format::record::DUE_NOW,
+    guard::{Owned, StoreGuard, StoreId, StoreRecord},
+};
+pub use self::{
     definition::{Schedule, State},
-    find::{Find, Keys},
+    format::terms::{COVERAGE, terms},
+    index::{
+        catalog::Catalog,
+        find::{Find, Keys},
+    },
     raw::{RawEntities, RawState},
     store::{
         Action, Applied, Found, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, Write,
     },
-    terms::{COVERAGE, terms},
+    turns::activation::Activation,
 };
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) use self::{
-    backup::fuzz as fuzz_backup, record::fuzz as fuzz_record, rows::preview as preview_row,
+    format::{backup::fuzz as fuzz_backup, record::fuzz as fuzz_record},
+    turns::rows::preview as preview_row,
 };
 #[doc(hidden)]
-pub use self::{
-    guard::{Owned, StoreGuard, StoreId, StoreRecord},
-    record::DUE_NOW,
-};
+pub use crate::report::STATE_PREFIX;
 pub use crate::{
     client::{Storable, StoredCall, StoredResponse},
     service::shard_of,

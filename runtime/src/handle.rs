@@ -18,7 +18,6 @@ use qmesh_discovery::Directory;
 use qmesh_transport::{Address, NodeId, RevocationError, RevocationList};
 
 use crate::{
-    builder::NodeBuilder,
     call::{CallError, Failure, Reason, stream::Receiver},
     client::{self, Candidate, Client, DynamicClient, DynamicError, JsonCall, ServiceClient},
     codec::Json,
@@ -51,12 +50,6 @@ pub struct Node {
 struct ShutdownOnDrop(Arc<NodeInner>);
 
 impl Node {
-    /// Creates a builder for a node. The name must be unique in the mesh, and is part of the node's
-    /// certificate.
-    pub fn builder(name: impl Into<String>) -> NodeBuilder {
-        NodeBuilder::new(name.into())
-    }
-
     pub(crate) fn new(inner: Arc<NodeInner>) -> Self {
         Self { running: Arc::new(ShutdownOnDrop(inner)) }
     }

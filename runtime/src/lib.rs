@@ -188,7 +188,7 @@ pub use crate::run::{Program, ProgramError, ProgramResult, run, run_with};
 #[cfg(feature = "node")]
 pub use crate::{
     api::{calls, codecs, diagnostics, directory, identity, net, outside, raw, server, trace},
-    builder::{NodeBuilder, StartError},
+    builder::NodeBuilder,
     call::{
         Caller, Metadata,
         stream::{Receiver, Sender, stream},
@@ -197,6 +197,7 @@ pub use crate::{
     codec::{Codec, Json},
     config::{Config, ConfigError, Limits},
     handle::{Node, callback::Callback, node_ref::NodeRef},
+    node::StartError,
     service::{Context, Server, access::authorize::Rules},
     supervisor::RestartPolicy,
     telemetry::Telemetry,

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use qmesh_transport::{Address, BindError, Credentials, Listener};
 
 use crate::{
-    builder::{NodeBuilder, StartError},
+    builder::NodeBuilder,
     node::{
+        StartError,
         addresses::InitialAddresses,
         data_dir::DataDir,
         interfaces::{Interfaces, at},

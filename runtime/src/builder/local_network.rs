@@ -4,8 +4,8 @@ use qmesh_discovery::Mdns;
 use qmesh_transport::{Address, Credentials};
 
 use crate::{
-    builder::{NodeBuilder, StartError},
-    node::sockets::Sockets,
+    builder::NodeBuilder,
+    node::{StartError, sockets::Sockets},
 };
 
 impl NodeBuilder {

@@ -1,8 +1,12 @@
 //! `state.SERVICE`: the companion through which `qmesh state` inspects and changes a durable service's store.
 
+pub(super) mod deletion;
 mod import;
+pub(super) mod pause;
 mod streams;
+pub(super) mod stuck;
 mod views;
+pub(super) mod work;
 
 use std::{
     collections::BTreeMap,
@@ -16,17 +20,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::oneshot;
 
-use self::streams::BUFFERED_ROWS;
+use self::{
+    pause::MARKER_KEY,
+    streams::BUFFERED_ROWS,
+    stuck::{Cursor, Page, SHOWN_WORK_MAX},
+    work::{Remedy, Work},
+};
 use super::{
-    backup::Line,
-    deletion, index,
-    pause::{self, MARKER_KEY},
-    record::Record,
-    rows,
+    format::{backup::Line, record::Record},
+    index,
     service::{Service, unavailable},
     store::{Listed, Table, Write},
-    stuck::{self, Cursor, Page, SHOWN_WORK_MAX},
-    work::{self, Remedy, Work},
+    turns::rows,
 };
 use crate::{
     call::{
@@ -38,6 +43,7 @@ use crate::{
     collections::CollectByInsert,
     contract::{Code, Status},
     inspect::{Inspection, Request, View},
+    report::STATE_PREFIX,
     service::{AnyServer, Context},
     telemetry::Trace,
 };
@@ -140,7 +146,7 @@ struct Admin(Arc<OnceLock<Arc<Service>>>);
 
 /// The name of the companion of the service `main`.
 pub(super) fn name(main: &str) -> String {
-    format!("state.{main}")
+    format!("{STATE_PREFIX}{main}")
 }
 
 pub(super) fn server(

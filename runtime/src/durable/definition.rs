@@ -11,7 +11,7 @@ use bytes::Bytes;
 use schemars::{JsonSchema, Schema, generate::SchemaSettings, transform::RecursiveTransform};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{store::Store, terms};
+use super::{format::terms, store::Store};
 use crate::{
     call::Reason,
     codec::{BadArguments, Codec},
@@ -31,6 +31,8 @@ pub(super) const SCHEDULE_MARK: char = '@';
 pub(super) const DELETION: &str = "qmesh-deletion";
 /// Why a state that awaits its migration has no indexed values yet.
 pub(super) const AWAITS_MIGRATION: &str = "its state has not been migrated yet";
+/// The keywords of JSON Schema that the shape of a state omits, because they do not affect what is stored.
+pub const UNSTORED_KEYWORDS: [&str; 4] = ["title", "description", "default", "examples"];
 
 /// The state of a durable entity. Derive `Serialize`, `Deserialize` and `Describe`.
 #[diagnostic::on_unimplemented(
@@ -66,7 +68,7 @@ impl<S: State> Stored for S {
 
     fn shape() -> serde_json::Value {
         let strip = RecursiveTransform(|schema: &mut Schema| {
-            for keyword in ["title", "description", "default", "examples"] {
+            for keyword in UNSTORED_KEYWORDS {
                 schema.remove(keyword);
             }
         });

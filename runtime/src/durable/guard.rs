@@ -8,6 +8,7 @@ mod owner;
 mod ownership;
 mod record;
 mod registry;
+pub(super) mod store_change;
 
 use std::{
     convert::Infallible,

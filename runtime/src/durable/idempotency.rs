@@ -1,18 +1,20 @@
 //! Idempotency keys: which calls are the same, and which replies are stored for them.
 
+pub(super) mod lookup;
+pub(super) mod read_ahead;
+pub(super) mod shared_keys;
+
 use std::{any::Any, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use qmesh_transport::Role;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use self::read_ahead::ReadAhead;
 use super::{
-    entity::Entity,
-    lookup,
-    outbox::DELIVERY_ID,
-    read_ahead::ReadAhead,
+    format::stored_reply::{Reply, Scope},
     store::StoredReply,
-    stored_reply::{Reply, Scope},
+    turns::{entity::Entity, outbox::DELIVERY_ID},
 };
 use crate::{
     call::{

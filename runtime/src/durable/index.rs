@@ -1,5 +1,9 @@
 //! Looks up entities by their indexed values, and backfills the records that lack an index.
 
+pub(super) mod catalog;
+pub(super) mod find;
+pub(super) mod written;
+
 use std::{
     collections::BTreeMap,
     convert::Infallible,
@@ -13,11 +17,10 @@ use tokio::time::sleep;
 
 use super::{
     definition::AWAITS_MIGRATION,
-    record::Record,
+    format::{record::Record, terms, terms::COVERAGE},
     scanner,
     service::{Service, rewrite, unavailable},
     store::{Action, Applied, StoreError, Table},
-    terms::{self, COVERAGE},
 };
 use crate::{
     contract::{Code, Status},

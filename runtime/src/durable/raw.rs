@@ -7,9 +7,9 @@ use futures_util::future::BoxFuture;
 
 use super::{
     definition::{Schedule, Stored},
-    entity::Effects,
     server::{add_index, add_reminder, add_schedule, definition},
     store::Store,
+    turns::entity::Effects,
 };
 use crate::{
     call::raw::{RawAnswer, RawError},

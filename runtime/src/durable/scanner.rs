@@ -1,17 +1,19 @@
 //! The loops that read the store without a call: they wake entities that are due, and delete expired replies.
 
+pub(super) mod postponed;
+pub(super) mod scrub;
+
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
 use super::{
-    entity::LOOKAHEAD_MS,
-    pause::MARKER_KEY,
-    record::DUE_NOW,
+    admin::{pause::MARKER_KEY, stuck::OVERDUE_MS},
+    format::record::DUE_NOW,
     service::Service,
     shards,
     store::{StoreError, Table},
-    stuck::OVERDUE_MS,
+    turns::entity::LOOKAHEAD_MS,
 };
 use crate::{
     service::shard_of,

@@ -11,19 +11,24 @@ use serde::de::DeserializeOwned;
 
 use super::{
     admin,
-    catalog::Catalog,
+    admin::{pause, stuck},
     definition::{DELETION, Definition, Index, SCHEDULE_MARK, Schedule, Stored},
     derives::DerivesSerdeAndDescribe,
-    gated::Gated,
-    guard::{StoreGuard, StoreId},
-    idempotency::{self, ScopeOf},
-    index, jobs, pause, postponed, scanner, scrub,
+    guard::{StoreGuard, StoreId, store_change::StoreChange},
+    idempotency,
+    idempotency::ScopeOf,
+    index,
+    index::catalog::Catalog,
+    scanner,
+    scanner::{postponed, scrub},
     service::Service,
     shards,
     store::{Place, Store, Table},
-    store_change::StoreChange,
-    stuck,
-    waker::{self, Waker, WrapWake},
+    turns::{
+        gated::Gated,
+        jobs, waker,
+        waker::{Waker, WrapWake},
+    },
 };
 use crate::{
     client::node_of,

@@ -15,18 +15,17 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    entity::Entity,
+    admin::{pause::Pause, stuck::Suspects},
+    commits::writer::Queue,
+    format::record::Record,
     guard::{StoreGuard, StoreId},
-    idempotency::ScopeOf,
-    pause::Pause,
-    read_ahead::ReadAhead,
-    record::Record,
-    shared_keys::SharedKeys,
+    idempotency::{ScopeOf, read_ahead::ReadAhead, shared_keys::SharedKeys},
+    index::written::Written,
     store::{Action, Applied, StoreError, Table, Write},
-    stuck::Suspects,
-    waker::{OwnCall, Waker},
-    writer::Queue,
-    written::Written,
+    turns::{
+        entity::Entity,
+        waker::{OwnCall, Waker},
+    },
 };
 use crate::{
     call::{Failure, Outcome, Reason},

@@ -9,11 +9,11 @@ use qmesh_transport::{Address, CongestionControl, Identity, IdentityError};
 #[cfg(feature = "websocket")]
 use crate::run::web::WebArgs;
 use crate::{
-    builder::{NodeBuilder, StartError},
+    builder::NodeBuilder,
     config::Config,
     handle::Node,
     limit::Limit,
-    node::interfaces::Interfaces,
+    node::{StartError, interfaces::Interfaces},
     run::{
         Probes, identity,
         parse::{

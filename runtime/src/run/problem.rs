@@ -4,7 +4,10 @@ use std::{error::Error, fmt, process::ExitCode};
 
 use qmesh_transport::{BindError, ConfigError, IdentityError};
 
-use crate::{builder::StartError, node::DataDirError, run::terminal};
+use crate::{
+    node::{DataDirError, StartError},
+    run::terminal,
+};
 
 /// An error that prevents a [`Program`](crate::Program) from running. The first line of its message describes
 /// the problem, and further lines suggest fixes.

@@ -7,14 +7,13 @@ use std::{
 
 use tokio::time::sleep;
 
-use super::streams;
+use super::{pause, pause::MARKER_KEY, streams};
 use crate::{
     call::{Caller, Failure, Reason, stream::Receiver},
     contract::{Code, Status},
     durable::{
-        backup::Line,
+        format::backup::Line,
         guard::StoreId,
-        pause::{self, MARKER_KEY},
         service::{Service, unavailable},
         store::{Table, Write},
     },

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::pause;
 use crate::{
     call::{
         Failure, Reason,
@@ -11,8 +12,8 @@ use crate::{
     },
     contract::{Code, Status},
     durable::{
-        backup::{Backup, Line},
-        pause, scrub,
+        format::backup::{Backup, Line},
+        scanner::scrub,
         service::{Service, unavailable},
         store::{Row, StoreError, Table},
     },

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::{stuck, work, work::Work};
 use crate::{
     codec::{Codec, Json},
     contract::Status,
     durable::{
+        format::record::Record,
         index,
-        record::Record,
-        rows,
         service::Service,
-        store::{self, Listed, StoreError},
-        stuck,
-        work::{self, Work},
+        store,
+        store::{Listed, StoreError},
+        turns::rows,
     },
     inspect::{Action, Cell, PAGE_ROWS, Request, Row, Table, Tone, View},
 };

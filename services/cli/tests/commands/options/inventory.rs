@@ -82,7 +82,7 @@ fn every_option_policy_key_and_way_in_the_source_has_its_cells() {
     let mut lists = vec![
         public_functions("runtime/src/client/setters.rs", ""),
         public_functions("runtime/src/client/raw/client.rs", ""),
-        public_functions("runtime/src/durable/context.rs", "Call<C, A, R> {"),
+        public_functions("runtime/src/durable/turns/context.rs", "Call<C, A, R> {"),
         builders(&path("runtime/src/client")),
         names_after(item(&client, "trait ServiceClient").filter(|line| line.contains("-> Self")), "fn "),
         names_after(item(&read("runtime/src/client/raw/client.rs"), "struct RawRequest"), "pub "),
