@@ -4,12 +4,14 @@
 //! A node installs no process-wide state, but reads the process's retained log records. It propagates the trace
 //! context of incoming calls, with or without a tracer.
 //!
-//! Without the `opentelemetry` feature, there is no tracer or meter, and `stand_in` provides the trace types.
+//! Without the `opentelemetry` feature, there is no tracer or meter, and only the node retains traces.
 
 mod by_name;
 mod client;
 mod commit;
 pub(crate) mod counters;
+#[cfg(not(feature = "opentelemetry"))]
+mod disabled;
 #[cfg(feature = "telemetry")]
 mod export;
 #[cfg(feature = "opentelemetry")]
@@ -28,7 +30,6 @@ pub(crate) mod names;
 pub(crate) mod network;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod observe;
-mod open_telemetry;
 #[cfg(any(feature = "run", feature = "telemetry"))]
 mod otel_variables;
 mod parent;
@@ -38,8 +39,6 @@ mod reminder;
 mod scrape;
 mod server;
 mod span;
-#[cfg(not(feature = "opentelemetry"))]
-mod stand_in;
 mod state_entry;
 mod summary;
 mod text;
@@ -49,6 +48,7 @@ mod watch;
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
+use opentelemetry::StringValue;
 #[cfg(feature = "opentelemetry")]
 use opentelemetry::{metrics::MeterProvider, trace::TracerProvider};
 use tokio::time::Instant;
@@ -58,6 +58,8 @@ pub(crate) use client::{
     Attempt, CallShape, CallTrace, MeasuredMethod, RecordedCall, TracedAttempt, begin, begin_on_behalf,
 };
 pub(crate) use commit::CommitSpan;
+#[cfg(not(feature = "opentelemetry"))]
+use disabled::{exported, meter};
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) use export::fuzz_variables;
 #[cfg(feature = "telemetry")]
@@ -67,7 +69,6 @@ pub use messaging::{MessageOperation, MessageSpan, OperationType};
 pub(crate) use meter::CallMetrics;
 use meter::{Instruments, Meter};
 pub(crate) use names::{MethodName, Status};
-use open_telemetry::StringValue;
 #[cfg(any(feature = "run", feature = "telemetry"))]
 pub(crate) use otel_variables::otel_variables;
 pub(crate) use parent::adopt;
@@ -78,8 +79,6 @@ pub(crate) use reminder::ReminderSpan;
 pub use scrape::{Metrics, Unreadable};
 pub(crate) use server::{HandlerObserver, QueuedCall, ServiceTelemetry};
 pub(crate) use span::Span;
-#[cfg(not(feature = "opentelemetry"))]
-use stand_in::{exported, meter};
 pub use summary::CallSummary;
 pub(crate) use trace::{Baggage, MarkedTrace, Trace, TraceHeader};
 pub use tracer::Sampling;

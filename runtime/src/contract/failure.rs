@@ -417,7 +417,50 @@ impl<E> CallError<CallError<E>> {
     }
 }
 
-// === impl Outcome, Failure ===
+// === impl Outcome, Reason, Failure ===
+
+impl Outcome {
+    /// The name that external clients, traces and metrics see, such as `not_executed`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NotSent => "not_sent",
+            Self::NotExecuted => "not_executed",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl Reason {
+    /// The name that external clients, traces and metrics see, such as `deadline_exceeded`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NoEndpoint => "no_endpoint",
+            Self::DeadlineExceeded => "deadline_exceeded",
+            Self::Idle => "idle",
+            Self::Cancelled => "cancelled",
+            Self::Overloaded => "overloaded",
+            Self::Unreachable => "unreachable",
+            Self::ConnectionLost => "connection_lost",
+            Self::Panicked => "panicked",
+            Self::Unavailable => "unavailable",
+            Self::UnknownService => "unknown_service",
+            Self::UnknownMethod => "unknown_method",
+            Self::Incompatible => "incompatible",
+            Self::UnknownCodec => "unknown_codec",
+            Self::BadArguments => "bad_arguments",
+            Self::BadReply => "bad_reply",
+            Self::TooLarge => "too_large",
+            Self::Refused => "refused",
+            Self::Protocol => "protocol",
+            Self::TooManyHops => "too_many_hops",
+            Self::Moving => "moving",
+            Self::Stale => "stale",
+            Self::Other => "other",
+        }
+    }
+}
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

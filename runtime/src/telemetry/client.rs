@@ -5,6 +5,11 @@ use std::sync::{
     atomic::{AtomicU32, Ordering::Relaxed},
 };
 
+use opentelemetry::{
+    Context,
+    baggage::BaggageExt as _,
+    trace::{SpanKind, TraceContextExt as _},
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -19,11 +24,6 @@ use crate::{
         meter::CallMetrics,
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::{
-            Context,
-            baggage::BaggageExt as _,
-            trace::{SpanKind, TraceContextExt as _},
-        },
         recorder::{RetentionDecision, TracePosition},
         span::{Span, SpanParent, value_of},
         summary::CallSummary,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use opentelemetry::{Context, KeyValue, trace::SpanKind};
 use tokio::time::Instant;
 
 use crate::{
@@ -13,7 +14,6 @@ use crate::{
         client::{TraceDecision, decide_sampling},
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::{Context, KeyValue, trace::SpanKind},
         recorder::{LateCall, Recorder, RetentionDecision},
         server::QueuedCall,
         span::{Span, SpanParent},

@@ -2,6 +2,10 @@
 
 use std::sync::Arc;
 
+use opentelemetry::{
+    Context,
+    trace::{SpanContext, TraceContextExt as _},
+};
 use tokio::time::Instant;
 
 use crate::{
@@ -10,15 +14,7 @@ use crate::{
         handler_notes::HandlerNotes,
         inherited::{HandlerEnd, Observer, Traced},
     },
-    telemetry::{
-        open_telemetry::{
-            Context,
-            trace::{SpanContext, TraceContextExt as _},
-        },
-        server::QueuedCall,
-        span::SpanParent,
-        trace::Unsampled,
-    },
+    telemetry::{server::QueuedCall, span::SpanParent, trace::Unsampled},
 };
 
 /// A running handler whose log lines identify its call.

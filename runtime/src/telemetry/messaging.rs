@@ -4,6 +4,7 @@
 
 use std::fmt::Display;
 
+use opentelemetry::{Context, KeyValue, trace::SpanKind};
 use tokio::time::Instant;
 
 use crate::{
@@ -13,7 +14,6 @@ use crate::{
         client::{TraceDecision, decide_sampling},
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::{Context, KeyValue, trace::SpanKind},
         parent::{TraceParent, Within},
         recorder::{LateCall, RetentionDecision},
         span::{Span, SpanParent},

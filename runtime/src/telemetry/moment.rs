@@ -2,9 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
+use opentelemetry::time;
 use tokio::time::Instant;
-
-use crate::telemetry::open_telemetry::time;
 
 /// A point in time.
 #[derive(Clone, Copy, Debug)]

@@ -156,44 +156,8 @@ impl Status {
         match self {
             Self::Ok => "ok",
             Self::ServiceError => "service_error",
-            Self::Failed(reason) => reason_code(reason),
+            Self::Failed(reason) => reason.name(),
         }
-    }
-}
-
-const fn reason_code(reason: Reason) -> &'static str {
-    match reason {
-        Reason::NoEndpoint => "no_endpoint",
-        Reason::DeadlineExceeded => "deadline_exceeded",
-        Reason::Idle => "idle",
-        Reason::Cancelled => "cancelled",
-        Reason::Overloaded => "overloaded",
-        Reason::Unreachable => "unreachable",
-        Reason::ConnectionLost => "connection_lost",
-        Reason::Panicked => "panicked",
-        Reason::Unavailable => "unavailable",
-        Reason::UnknownService => "unknown_service",
-        Reason::UnknownMethod => "unknown_method",
-        Reason::Incompatible => "incompatible",
-        Reason::UnknownCodec => "unknown_codec",
-        Reason::BadArguments => "bad_arguments",
-        Reason::BadReply => "bad_reply",
-        Reason::TooLarge => "too_large",
-        Reason::Refused => "refused",
-        Reason::Protocol => "protocol",
-        Reason::TooManyHops => "too_many_hops",
-        Reason::Moving => "moving",
-        Reason::Stale => "stale",
-        Reason::Other => "other",
-    }
-}
-
-/// The value of [`OUTCOME`].
-pub(crate) const fn outcome_code(outcome: Outcome) -> &'static str {
-    match outcome {
-        Outcome::NotSent => "not_sent",
-        Outcome::NotExecuted => "not_executed",
-        Outcome::Unknown => "unknown",
     }
 }
 

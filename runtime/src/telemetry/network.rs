@@ -1,8 +1,9 @@
 //! The attributes that say where on the network an attempt went.
 
+use opentelemetry::Value;
 use qmesh_transport::Address;
 
-use crate::telemetry::{names, open_telemetry::Value};
+use crate::telemetry::names;
 
 /// Describes a session with the peer at `address`. `is_dialled` is whether this node has opened it.
 pub(crate) fn peer_attributes(address: &Address, is_dialled: bool) -> Vec<(&'static str, Value)> {

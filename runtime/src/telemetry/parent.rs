@@ -6,16 +6,17 @@ use std::{
     task::{Context as TaskContext, Poll},
 };
 
+use opentelemetry::{
+    Context,
+    trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags, TraceId, TraceState},
+};
+
 use crate::{
     call::{
         LogSpan,
         inherited::{self, Traced},
     },
     telemetry::{
-        open_telemetry::{
-            Context,
-            trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags, TraceId, TraceState},
-        },
         recorder::TracePosition,
         span::SpanParent,
         state_entry::{self, StateEntry},

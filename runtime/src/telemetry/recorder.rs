@@ -16,10 +16,6 @@ mod store;
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
-use tracing::Level;
-
 use bucket::Bucket;
 use fair::Class;
 #[cfg(feature = "tracing-layer")]
@@ -27,24 +23,23 @@ pub(crate) use kept::{ALLOCATION_OVERHEAD_BYTES, json};
 pub(crate) use kept::{RetainedSpan, TEXT_BYTES_MAX};
 use late::LateLimit;
 pub(crate) use late::{LateCall, UnretainedFailure};
+use opentelemetry::{
+    Context, KeyValue,
+    trace::{SpanId, SpanKind, TraceContextExt as _, TraceId},
+};
+use parking_lot::Mutex;
 pub(crate) use search::MayRead;
 pub(crate) use sharing::KeptTrace;
 use sharing::Unshared;
 use store::TraceStore;
+use tokio::time::Instant;
+use tracing::Level;
 
 use crate::{
     call::inherited::{self, Traced},
     config::{Config, deadline_after},
     random::Random,
-    telemetry::{
-        moment::Moment,
-        names,
-        open_telemetry::{
-            Context, KeyValue,
-            trace::{SpanId, SpanKind, TraceContextExt as _, TraceId},
-        },
-        text::truncated,
-    },
+    telemetry::{moment::Moment, names, text::truncated},
 };
 
 /// The recorder of a node.

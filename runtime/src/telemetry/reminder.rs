@@ -2,6 +2,7 @@
 
 use std::thread;
 
+use opentelemetry::{KeyValue, trace::SpanKind};
 use tokio::time::Instant;
 
 use crate::{
@@ -11,7 +12,6 @@ use crate::{
         messaging::start_below,
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::{KeyValue, trace::SpanKind},
         parent::{TraceParent, Within},
         recorder::{LateCall, Recorder, RetentionDecision},
         span::Span,

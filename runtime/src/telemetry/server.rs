@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use opentelemetry::{Context, KeyValue};
 use qmesh_transport::Role;
 use tokio::time::Instant;
 
@@ -23,7 +24,6 @@ use crate::{
         meter::CallMetrics,
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::{Context, KeyValue},
         recorder::{LateCall, RetentionDecision, UnretainedFailure},
         span::{Span, SpanParent, value_of},
         trace::Trace,

@@ -6,15 +6,16 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use opentelemetry::{
+    Array, Context, KeyValue, StringValue, Value,
+    trace::{Status as SpanStatus, TraceContextExt as _},
+};
+
 use crate::{
     call::{Failure, handler_notes::AttributeValue},
     telemetry::{
         moment::Moment,
         names::{self, Status},
-        open_telemetry::{
-            Array, Context, KeyValue, StringValue, Value,
-            trace::{Status as SpanStatus, TraceContextExt as _},
-        },
         recorder::{OpenSpan, Recorder, TEXT_BYTES_MAX, TracePosition},
         text::truncated,
     },
@@ -144,7 +145,7 @@ impl Span {
 
     /// Records the failure of the call.
     pub(crate) fn end_failed(&mut self, failure: &Failure) {
-        self.set(names::OUTCOME, names::outcome_code(failure.outcome()));
+        self.set(names::OUTCOME, failure.outcome().name());
         if let Some(code) = failure.code() {
             self.set(names::ERROR_CODE, code.to_string());
         }

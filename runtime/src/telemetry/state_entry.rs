@@ -9,11 +9,9 @@
 //! | `qmesh=TRACE-SPAN` | no `traceparent`, or one with another trace id |
 //! | `qmesh=TRACE-SPAN-00` | no `traceparent`, because a node's sampler has declined the trace |
 
-use crate::telemetry::{
-    open_telemetry::trace::{SpanId, TraceId},
-    parent::hex,
-    recorder::TracePosition,
-};
+use opentelemetry::trace::{SpanId, TraceId};
+
+use crate::telemetry::{parent::hex, recorder::TracePosition};
 
 /// The start of the entry.
 pub(super) const PREFIX: &str = "qmesh=";

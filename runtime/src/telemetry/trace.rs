@@ -9,16 +9,17 @@ use std::{
     sync::{Arc, atomic::AtomicU32},
 };
 
+use opentelemetry::{
+    self, Context,
+    baggage::BaggageExt as _,
+    trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags, TraceId, TraceState},
+};
+
 use crate::{
     call::inherited::{self, Traced},
     random::Random,
     telemetry::{
         moment::Moment,
-        open_telemetry::{
-            self, Context,
-            baggage::BaggageExt as _,
-            trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags, TraceId, TraceState},
-        },
         parent::TraceParent,
         recorder::{TracePosition, new_trace},
         span::SpanParent,
@@ -196,7 +197,7 @@ impl Trace {
         }
         let entries = baggage.into_iter();
         let entries = entries.map(|entry| (entry.key.into(), (entry.value.into(), entry.properties.into())));
-        let context = context.with_baggage(entries.collect::<open_telemetry::baggage::Baggage>());
+        let context = context.with_baggage(entries.collect::<opentelemetry::baggage::Baggage>());
         Self::of(SpanParent { context, retained }, None)
     }
 

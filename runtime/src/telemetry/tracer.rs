@@ -3,16 +3,17 @@
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
+use opentelemetry::{
+    KeyValue, StringValue,
+    trace::{SpanContext, SpanId, SpanKind},
+};
+
 use crate::{
     random::Random,
     telemetry::{
         exported::Exported,
         moment::Moment,
         names,
-        open_telemetry::{
-            KeyValue, StringValue,
-            trace::{SpanContext, SpanId, SpanKind},
-        },
         recorder::{OpenSpan, Recorder, RetainedSpan, TracePosition},
         span::{RecorderSpan, Span, SpanParent},
     },

@@ -6,7 +6,7 @@ use http::{
 };
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use qmesh::{Failure, Outcome, Reason};
-use qmesh_ingress::failures::{code_of, outcome_name, reason_name};
+use qmesh_ingress::failures::code_of;
 
 use crate::{body::Body, grpc};
 
@@ -16,13 +16,13 @@ use crate::{body::Body, grpc};
 /// have. A server's own responses never have that header.
 #[must_use]
 pub fn problem(failure: &Failure) -> Response<Body> {
-    let (status, outcome) = (status_of(failure), outcome_name(failure.outcome()));
+    let (status, outcome) = (status_of(failure), failure.outcome().name());
     let details = serde_json::json!({
         "type": "about:blank",
         "title": status.canonical_reason(),
         "status": status.as_u16(),
         "detail": failure.to_string(),
-        "reason": reason_name(failure.reason()),
+        "reason": failure.reason().name(),
         "outcome": outcome,
     });
     let mut response = Response::new(Body::from(format!("{details}\n")));
@@ -49,7 +49,7 @@ pub fn grpc_problem(failure: &Failure) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     let (headers, text) = (response.headers_mut(), failure.to_string().replace('%', "%25"));
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.insert("qmesh-outcome", HeaderValue::from_static(outcome_name(failure.outcome())));
+    headers.insert("qmesh-outcome", HeaderValue::from_static(failure.outcome().name()));
     headers.insert(grpc::STATUS, code_of(failure).number().into());
     let message = utf8_percent_encode(&text, CONTROLS).to_string();
     headers.extend(HeaderValue::try_from(message).map(|it| (HeaderName::from_static("grpc-message"), it)));

@@ -16,7 +16,8 @@ export type Outcome = "notSent" | "notExecuted" | "unknown";
 export type Reason =
   | "noEndpoint" | "deadlineExceeded" | "idle" | "cancelled" | "overloaded" | "unreachable" | "connectionLost"
   | "panicked" | "unavailable" | "unknownService" | "unknownMethod" | "incompatible" | "unknownCodec" | "badArguments"
-  | "badReply" | "tooLarge" | "refused" | "protocol" | "tooManyHops" | (string & {});
+  | "badReply" | "tooLarge" | "refused" | "protocol" | "tooManyHops" | "moving" | "stale" | "other"
+  | (string & {});
 
 export interface StatusErrorOptions<D> extends ErrorOptions {
   /** Details for the caller, which the method's `errorData` describes. */

@@ -1,9 +1,8 @@
 //! Decides who may read a log record. Every member can query a node, but a record may quote a restricted service.
 
-use crate::{
-    events,
-    telemetry::{open_telemetry::KeyValue, recorder::MayRead},
-};
+use opentelemetry::KeyValue;
+
+use crate::{events, telemetry::recorder::MayRead};
 
 /// The parts of qmesh that log about the mesh itself, as in the target `qmesh::transport`. The records of any other
 /// part may name the data of a built-in service, which checks the rights to it.

@@ -2,9 +2,10 @@
 
 use std::{any::Any, cell::RefCell, mem::ManuallyDrop};
 
+use opentelemetry::Context;
 use tracing::span::Id;
 
-use crate::{call::inherited::Adoption, telemetry::open_telemetry::Context};
+use crate::call::inherited::Adoption;
 
 thread_local! {
     static ENTERED: RefCell<Vec<EnteredSpan>> = const { RefCell::new(Vec::new()) };

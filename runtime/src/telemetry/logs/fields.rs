@@ -2,12 +2,10 @@
 
 use std::fmt::{self, Write as _};
 
+use opentelemetry::{KeyValue, Value};
 use tracing::field::{Field, Visit};
 
-use crate::telemetry::{
-    open_telemetry::{KeyValue, Value},
-    text::truncated,
-};
+use crate::telemetry::text::truncated;
 
 /// Maximum bytes in a message, and in the value of a field. The rest is cut off.
 const VALUE_BYTES_MAX: usize = 4096;

@@ -9,6 +9,10 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use opentelemetry::{
+    Context, time,
+    trace::{TraceContextExt as _, TraceId},
+};
 use tokio::time::Instant;
 use tracing::{
     Dispatch, Event, Metadata, Subscriber,
@@ -36,10 +40,6 @@ use crate::{
         inherited::{self, Traced},
     },
     telemetry::{
-        open_telemetry::{
-            Context, time,
-            trace::{TraceContextExt as _, TraceId},
-        },
         recorder::{TracePosition, fair::Class},
         span::SpanParent,
         tracer::Tracer,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use opentelemetry::{Context, KeyValue, trace::TraceContextExt as _};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -9,7 +10,6 @@ use super::{fields::Fields, node_log::NodeLog};
 use crate::telemetry::{
     moment::Moment,
     names::{self, Status},
-    open_telemetry::{Context, KeyValue, trace::TraceContextExt as _},
     span::{Span, SpanParent},
     tracer::NewSpan,
 };

@@ -2,13 +2,14 @@
 
 use std::{borrow::Cow, sync::Arc};
 
+use opentelemetry::{KeyValue, Value, trace::TraceId};
+
 use super::audience::Audience;
 use crate::{
     collections::CollectByInsert as _,
     report::{LogFilter, LogLevel, LogRecord, SpanInfo},
     telemetry::{
         names,
-        open_telemetry::{KeyValue, Value, trace::TraceId},
         recorder::{ALLOCATION_OVERHEAD_BYTES, json},
     },
 };

@@ -96,11 +96,10 @@ impl LogStore {
 
 #[cfg(test)]
 mod tests {
+    use opentelemetry::KeyValue;
+
     use super::*;
-    use crate::telemetry::{
-        logs::{audience::Audience, record::Origin},
-        open_telemetry::KeyValue,
-    };
+    use crate::telemetry::logs::{audience::Audience, record::Origin};
 
     fn add(store: &mut LogStore, place: &str, message: &str) {
         let record = Record {

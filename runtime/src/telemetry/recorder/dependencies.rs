@@ -1,10 +1,9 @@
 //! Reads from the retained traces which service calls which, for the console's graph of services.
 
+use opentelemetry::trace::{SpanId, SpanKind};
+
 use super::{Recorder, RetainedSpan};
-use crate::telemetry::{
-    names,
-    open_telemetry::trace::{SpanId, SpanKind},
-};
+use crate::telemetry::names;
 
 /// Maximum pairs in one response. Those of older traces are left out.
 const DEPENDENCIES_MAX: usize = 512;

@@ -5,12 +5,10 @@
 
 use std::cmp::Reverse;
 
+use opentelemetry::KeyValue;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{
-    collections::SortErased,
-    telemetry::{names, open_telemetry::KeyValue},
-};
+use crate::{collections::SortErased, telemetry::names};
 
 /// The entries that displace each other first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

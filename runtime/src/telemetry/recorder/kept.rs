@@ -6,6 +6,10 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use opentelemetry::{
+    Array, KeyValue, StringValue, Value,
+    trace::{SpanId, SpanKind, TraceId},
+};
 use serde_json::Value as Json;
 
 use crate::{
@@ -14,10 +18,6 @@ use crate::{
     telemetry::{
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::{
-            Array, KeyValue, StringValue, Value,
-            trace::{SpanId, SpanKind, TraceId},
-        },
         text::truncated,
     },
     time::duration::micros,

@@ -6,6 +6,10 @@ use std::{
     time::Duration,
 };
 
+use opentelemetry::{
+    KeyValue,
+    trace::{SpanId, SpanKind, TraceId},
+};
 use tokio::time::Instant;
 
 use super::{
@@ -17,10 +21,6 @@ use crate::{
         client::CallShape,
         moment::Moment,
         names::{self, MethodName, Status},
-        open_telemetry::{
-            KeyValue,
-            trace::{SpanId, SpanKind, TraceId},
-        },
     },
     time::duration::millis,
 };
@@ -168,7 +168,7 @@ impl Recorder {
             trace: None,
         };
         self.store_late(&late, &|attributes| {
-            attributes.push(KeyValue::new(names::OUTCOME, names::outcome_code(call.failure.outcome())));
+            attributes.push(KeyValue::new(names::OUTCOME, call.failure.outcome().name()));
             attributes.extend(call.peer.map(|peer| KeyValue::new(names::PEER, peer.to_owned())));
             attributes.extend(call.key.map(|key| KeyValue::new(names::KEY, key.to_owned())));
         });

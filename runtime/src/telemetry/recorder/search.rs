@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use opentelemetry::trace::{SpanKind, TraceId};
+
 use super::{Recorder, RetainedSpan, TEXT_BYTES_MAX, store::RetainedTrace};
 use crate::{
     report::{SpanInfo, TraceFilter, TraceInfo, WITHHELD},
     telemetry::{
         names::{self, Status},
-        open_telemetry::trace::{SpanKind, TraceId},
         text::truncated,
     },
 };

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use opentelemetry::trace::TraceId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{Recorder, fair::Class};
-use crate::telemetry::{names, open_telemetry::trace::TraceId};
+use crate::telemetry::names;
 
 /// Maximum traces that wait to be announced, and that one request may name.
 const UNSHARED_MAX: usize = 1024;

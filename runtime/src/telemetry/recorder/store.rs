@@ -2,11 +2,12 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use opentelemetry::trace::TraceId;
+
 use crate::{
     collections::SortErased,
     telemetry::{
         names,
-        open_telemetry::trace::TraceId,
         recorder::{
             fair::{self, Class, Entry},
             kept::RetainedSpan,

@@ -8,18 +8,14 @@ use qmesh::{
     Code, Failure, Outcome, Reason,
     raw::{AnswerMetadata, OwnError},
 };
-pub(crate) use qmesh_ingress::failures::outcome_name;
-use qmesh_ingress::{
-    failures::{code_of, reason_name},
-    replicas::HTTP_STATUS,
-};
+use qmesh_ingress::{failures::code_of, replicas::HTTP_STATUS};
 
 use crate::dispatch::details::{self, ErrorDetails};
 
 /// The `reason` label for an error that the service itself returned.
 const SERVICE_ERROR: &str = "service_error";
 /// The `reason` label for a call that hit a limit, and may be retried after a delay.
-pub(crate) const OVERLOADED: &str = reason_name(Reason::Overloaded);
+pub(crate) const OVERLOADED: &str = Reason::Overloaded.name();
 
 /// The error status of a call.
 #[derive(Clone, Debug)]
@@ -125,7 +121,7 @@ impl From<Failure> for Status {
         let text = failure.to_string();
         let retry_after = failure.retry_after();
         let code = code_of(&failure);
-        Self { metadata, retry_after, ..Self::new(code, text, Some(outcome), reason_name(reason)) }
+        Self { metadata, retry_after, ..Self::new(code, text, Some(outcome), reason.name()) }
     }
 }
 

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 use crate::{
     dispatch::{
         metadata,
-        status::{OVERLOADED, Status, outcome_name},
+        status::{OVERLOADED, Status},
     },
     http::body::{self, Body},
 };
@@ -48,7 +48,7 @@ impl Status {
         metadata::add_to(headers, "", &self.metadata.headers);
         metadata::add_to(headers, "trailer-", &self.metadata.trailers);
         if let Some(outcome) = self.outcome {
-            headers.insert("qmesh-outcome", HeaderValue::from_static(outcome_name(outcome)));
+            headers.insert("qmesh-outcome", HeaderValue::from_static(outcome.name()));
         }
         if self.code == Code::Unauthenticated {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
@@ -68,7 +68,7 @@ impl Status {
             detail: &self.text,
             code: self.code.name(),
             reason: self.reason,
-            outcome: self.outcome.map(outcome_name),
+            outcome: self.outcome.map(Outcome::name),
             error: self.error.as_ref().and_then(|error| serde_json::from_slice(error).ok()),
             details: self.error_details(0),
         };

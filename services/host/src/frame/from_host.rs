@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use qmesh::{Cause, Code, Failure, Reason};
-use qmesh_ingress::failures::{code_of, outcome_name, reason_name};
+use qmesh_ingress::failures::code_of;
 use serde::Serialize;
 
 use super::kind;
@@ -160,7 +160,7 @@ impl HostFrame<'_> {
 
 /// The outcome, the reason, the code and the message of a failure.
 pub(crate) fn describe(failure: &Failure) -> (impl Serialize, impl Serialize, u32, String) {
-    (outcome_name(failure.outcome()), reason_name(failure.reason()), code(failure), message(failure))
+    (failure.outcome().name(), failure.reason().name(), code(failure), message(failure))
 }
 
 fn code(failure: &Failure) -> u32 {

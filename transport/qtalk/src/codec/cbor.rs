@@ -1,26 +1,16 @@
-//! Low-level CBOR (RFC 8949). The reader accepts any encoding, and the writer uses definite lengths.
+//! qtalk's CBOR (RFC 8949) on minicbor. The reader accepts any encoding, and the writer uses definite lengths.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, convert::Infallible};
+
+use minicbor::{
+    Decoder, Encoder,
+    data::{IanaTag, Tag, Type},
+    decode, encode,
+};
 
 use super::{Codec, CodecError};
 
-const UNSIGNED: u8 = 0;
-const NEGATIVE: u8 = 1;
-const BYTES: u8 = 2;
-const TEXT: u8 = 3;
-pub(super) const LIST: u8 = 4;
-pub(super) const MAP: u8 = 5;
-const TAG: u8 = 6;
-const TAG_UNSIGNED: u64 = 2;
-const TAG_NEGATIVE: u64 = 3;
-const FALSE: u8 = 0xf4;
-const TRUE: u8 = 0xf5;
 pub(super) const NULL: u8 = 0xf6;
-const UNDEFINED: u8 = 0xf7;
-const FLOAT_16: u8 = 0xf9;
-const FLOAT_32: u8 = 0xfa;
-const FLOAT_64: u8 = 0xfb;
-const BREAK: u8 = 0xff;
 
 /// A scalar value, or the head of a list or map. In CBOR, the head of an item holds its type and one number.
 #[derive(Debug)]
@@ -42,13 +32,19 @@ pub(super) enum Item<'a> {
 
 /// Reads items one after the other.
 #[derive(Debug)]
-pub(super) struct Reader<'a>(&'a [u8]);
+pub(super) struct Reader<'a>(Decoder<'a>);
 
 /// Writes items one after the other.
 #[derive(Debug)]
 pub(super) struct Writer {
-    bytes: Vec<u8>,
+    encoder: Encoder<Vec<u8>>,
     depth: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Collection {
+    List,
+    Map,
 }
 
 /// An open list or map whose length will be filled in later.
@@ -58,117 +54,82 @@ pub(super) struct OpenCollection {
     length_at: usize,
 }
 
-fn malformed(why: &str) -> CodecError {
-    Codec::Cbor.malformed(why)
-}
-
-fn truncated() -> CodecError {
-    malformed("the bytes end in the middle of a value")
-}
-
 // === impl Reader ===
 
 impl<'a> Reader<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Self(bytes)
+        Self(Decoder::new(bytes))
     }
 
     pub(super) fn item(&mut self) -> Result<Item<'a>, CodecError> {
-        let mut tag = None;
-        loop {
-            let [first] = self.array()?;
-            return Ok(match (first, first >> 5) {
-                (FALSE | TRUE, _) => Item::Boolean(first == TRUE),
-                (NULL | UNDEFINED, _) => Item::Null,
-                (FLOAT_16, _) => float_item(decode_half_float(u16::from_be_bytes(self.array()?))),
-                (FLOAT_32, _) => float_item(f32::from_be_bytes(self.array()?).into()),
-                (FLOAT_64, _) => float_item(f64::from_be_bytes(self.array()?)),
-                (_, UNSIGNED) => Item::Unsigned(self.head_argument(first)?.into()),
-                (_, NEGATIVE) => Item::Negative(-1 - i128::from(self.head_argument(first)?)),
-                (_, BYTES) => match (tag, self.string(first)?) {
-                    (Some(tag @ (TAG_UNSIGNED | TAG_NEGATIVE)), digits) => big_integer(tag, &digits),
-                    (_, bytes) => Item::Bytes(bytes),
-                },
-                (_, TEXT) => Item::Text(text(self.string(first)?)?),
-                (_, LIST) => Item::List(self.length(first)?),
-                (_, MAP) => Item::Map(self.length(first)?),
-                (_, TAG) => {
-                    tag = Some(self.head_argument(first)?);
-                    continue;
-                }
-                _ => return Err(malformed("a value starts with an invalid byte")),
-            });
-        }
+        self.decode_item().map_err(|why| Codec::Cbor.malformed(why))
     }
 
     /// Consumes null or undefined, if it is next.
     pub(super) fn take_null(&mut self) -> bool {
-        self.take_byte(NULL) || self.take_byte(UNDEFINED)
+        self.take_simple(Type::Null) || self.take_simple(Type::Undefined)
     }
 
     /// Consumes the break that ends an indefinite-length list or map, if it is next.
     pub(super) fn take_break(&mut self) -> bool {
-        self.take_byte(BREAK)
+        self.take_simple(Type::Break)
     }
 
     /// Checks that no byte is left.
     pub(super) fn end(self) -> Result<(), CodecError> {
-        if self.0.is_empty() { Ok(()) } else { Err(malformed("bytes follow the value")) }
-    }
-
-    fn string(&mut self, first: u8) -> Result<Cow<'a, [u8]>, CodecError> {
-        if let Some(length) = self.length(first)? {
-            return self.take(length).map(Cow::Borrowed);
-        }
-        let mut whole = Vec::new();
-        while !self.take_break() {
-            let [piece] = self.array()?;
-            if piece >> 5 != first >> 5 {
-                return Err(malformed("a string chunk has the wrong type"));
-            }
-            let length = self.head_argument(piece)?;
-            whole.extend_from_slice(self.take(length)?);
-        }
-        Ok(Cow::Owned(whole))
-    }
-
-    fn length(&mut self, first: u8) -> Result<Option<u64>, CodecError> {
-        if first & 0x1f == 0x1f { Ok(None) } else { self.head_argument(first).map(Some) }
-    }
-
-    /// Reads the argument of a head: a value, a length or a tag.
-    fn head_argument(&mut self, first: u8) -> Result<u64, CodecError> {
-        match first & 0x1f {
-            small @ 0..24 => Ok(small.into()),
-            size @ 24..28 => {
-                let digits = self.take(1 << (size - 24))?;
-                Ok(digits.iter().fold(0, |sum, digit| sum << 8 | u64::from(*digit)))
-            }
-            _ => Err(malformed("an item header has no valid argument")),
+        if self.0.position() == self.0.input().len() {
+            Ok(())
+        } else {
+            Err(Codec::Cbor.malformed("bytes follow the value"))
         }
     }
 
-    fn take_byte(&mut self, byte: u8) -> bool {
-        self.0.strip_prefix(&[byte]).inspect(|rest| self.0 = rest).is_some()
+    fn decode_item(&mut self) -> Result<Item<'a>, decode::Error> {
+        let decoder = &mut self.0;
+        let mut tag = None;
+        loop {
+            return Ok(match decoder.datatype()? {
+                Type::Bool => Item::Boolean(decoder.bool()?),
+                Type::Null => decoder.null().map(|()| Item::Null)?,
+                Type::Undefined => decoder.undefined().map(|()| Item::Null)?,
+                Type::F16 => float_item(half_float(decoder)?),
+                Type::F32 => float_item(decoder.f32()?.into()),
+                Type::F64 => float_item(decoder.f64()?),
+                Type::U8 | Type::U16 | Type::U32 | Type::U64 => Item::Unsigned(decoder.u64()?.into()),
+                Type::I8 | Type::I16 | Type::I32 | Type::I64 | Type::Int => {
+                    Item::Negative(decoder.int()?.into())
+                }
+                Type::Bytes => bytes_item(tag, decoder.bytes()?.into()),
+                Type::BytesIndef => {
+                    let mut whole = Vec::new();
+                    for chunk in decoder.bytes_iter()? {
+                        whole.extend_from_slice(chunk?);
+                    }
+                    bytes_item(tag, whole.into())
+                }
+                Type::String => Item::Text(decoder.str()?.into()),
+                Type::StringIndef => Item::Text(decoder.str_iter()?.collect::<Result<String, _>>()?.into()),
+                Type::Array | Type::ArrayIndef => Item::List(decoder.array()?),
+                Type::Map | Type::MapIndef => Item::Map(decoder.map()?),
+                Type::Tag => {
+                    tag = Some(decoder.tag()?);
+                    continue;
+                }
+                Type::Simple | Type::Break | Type::Unknown(_) => {
+                    return Err(decode::Error::message("a value starts with an invalid byte"));
+                }
+            });
+        }
     }
 
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], CodecError> {
-        let (array, rest) = self.0.split_first_chunk().ok_or_else(truncated)?;
-        self.0 = rest;
-        Ok(*array)
+    /// Consumes an item that has only its first byte.
+    fn take_simple(&mut self, wanted: Type) -> bool {
+        let is_next = self.0.datatype().is_ok_and(|next| next == wanted);
+        if is_next {
+            self.0.set_position(self.0.position() + 1);
+        }
+        is_next
     }
-
-    fn take(&mut self, length: u64) -> Result<&'a [u8], CodecError> {
-        usize::try_from(length).ok().and_then(|length| self.0.split_off(..length)).ok_or_else(truncated)
-    }
-}
-
-fn text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, CodecError> {
-    match bytes {
-        Cow::Borrowed(bytes) => str::from_utf8(bytes).ok().map(Cow::Borrowed),
-        Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),
-    }
-    .ok_or_else(|| malformed("a string is not valid UTF-8"))
 }
 
 /// Converts a float to an item. A whole float of up to 64 bits becomes an integer, because JavaScript writes
@@ -185,8 +146,12 @@ fn float_item(float: f64) -> Item<'static> {
     }
 }
 
-/// Decodes a half-precision float.
-fn decode_half_float(bits: u16) -> f64 {
+/// Reads a half-precision float. minicbor would need two more crates for this.
+fn half_float(decoder: &mut Decoder<'_>) -> Result<f64, decode::Error> {
+    let [_head, high, low] =
+        *decoder.input()[decoder.position()..].first_chunk().ok_or_else(decode::Error::end_of_input)?;
+    decoder.set_position(decoder.position() + 3);
+    let bits = u16::from_be_bytes([high, low]);
     let fraction = f64::from(bits & 0x3ff);
     let magnitude = match bits >> 10 & 0x1f {
         0 => fraction / f64::from(1 << 24),
@@ -194,13 +159,18 @@ fn decode_half_float(bits: u16) -> f64 {
         31 => f64::NAN,
         exponent => (1024.0 + fraction) * f64::from(1_u32 << exponent) / f64::from(1 << 25),
     };
-    if bits >> 15 == 0 { magnitude } else { -magnitude }
+    Ok(if bits >> 15 == 0 { magnitude } else { -magnitude })
 }
 
-fn big_integer(tag: u64, digits: &[u8]) -> Item<'static> {
+/// Tagged bytes may be the digits of a big integer.
+fn bytes_item(tag: Option<Tag>, bytes: Cow<'_, [u8]>) -> Item<'_> {
+    let is_unsigned = tag == Some(IanaTag::PosBignum.tag());
+    if !is_unsigned && tag != Some(IanaTag::NegBignum.tag()) {
+        return Item::Bytes(bytes);
+    }
     let add_digit = |sum: u128, digit: &u8| Some(sum.checked_mul(256)? + u128::from(*digit));
-    match digits.iter().try_fold(0, add_digit) {
-        Some(magnitude) if tag == TAG_UNSIGNED => Item::Unsigned(magnitude),
+    match bytes.iter().try_fold(0, add_digit) {
+        Some(magnitude) if is_unsigned => Item::Unsigned(magnitude),
         Some(magnitude) => {
             i128::try_from(magnitude).map_or(Item::Huge, |magnitude| Item::Negative(-1 - magnitude))
         }
@@ -216,58 +186,46 @@ impl Writer {
     }
 
     pub(super) fn null(&mut self) {
-        self.bytes.push(NULL);
+        written(self.encoder.null());
     }
 
     pub(super) fn boolean(&mut self, value: bool) {
-        self.bytes.push(if value { TRUE } else { FALSE });
+        written(self.encoder.bool(value));
     }
 
     pub(super) fn unsigned(&mut self, value: u128) {
-        self.magnitude(UNSIGNED, TAG_UNSIGNED, value);
+        written(self.encoder.u128(value));
     }
 
     pub(super) fn integer(&mut self, value: i128) {
-        match u128::try_from(value) {
-            Ok(value) => self.unsigned(value),
-            Err(_) => self.magnitude(NEGATIVE, TAG_NEGATIVE, value.unsigned_abs() - 1),
-        }
+        written(self.encoder.i128(value));
     }
 
     pub(super) fn float(&mut self, value: f64) {
-        self.bytes.push(FLOAT_64);
-        self.bytes.extend_from_slice(&value.to_be_bytes());
+        written(self.encoder.f64(value));
     }
 
     pub(super) fn bytes(&mut self, bytes: &[u8]) {
-        self.head(BYTES, bytes.len() as u64);
-        self.bytes.extend_from_slice(bytes);
+        written(self.encoder.bytes(bytes));
     }
 
     pub(super) fn text(&mut self, text: &str) {
-        self.head(TEXT, text.len() as u64);
-        self.bytes.extend_from_slice(text.as_bytes());
+        written(self.encoder.str(text));
     }
 
-    /// Writes the shortest head that holds the number.
-    pub(super) fn head(&mut self, major: u8, number: u64) {
-        let digits = number.to_be_bytes();
-        let (size, length) = match number {
-            0..24 => (digits[7], 0),
-            24..0x100 => (24, 1),
-            0x100..0x1_0000 => (25, 2),
-            0x1_0000..0x1_0000_0000 => (26, 4),
-            _ => (27, 8),
-        };
-        self.bytes.push(major << 5 | size);
-        self.bytes.extend_from_slice(&digits[8 - length..]);
+    /// Writes the head of a list or map.
+    pub(super) fn head(&mut self, collection: Collection, length: u64) {
+        written(match collection {
+            Collection::List => self.encoder.array(length),
+            Collection::Map => self.encoder.map(length),
+        });
     }
 
     /// Opens a list or map, and reserves four bytes for its length.
-    pub(super) fn open_collection(&mut self, major: u8) -> OpenCollection {
+    pub(super) fn open_collection(&mut self, collection: Collection) -> OpenCollection {
         self.depth += 1;
-        self.bytes.extend_from_slice(&[major << 5 | 26, 0, 0, 0, 0]);
-        OpenCollection { length_at: self.bytes.len() - 4 }
+        self.head(collection, u32::MAX.into());
+        OpenCollection { length_at: self.encoder.writer().len() - 4 }
     }
 
     pub(super) fn close_collection(
@@ -277,7 +235,7 @@ impl Writer {
     ) -> Result<(), CodecError> {
         let length = u32::try_from(length).map_err(CodecError::value)?;
         self.depth -= 1;
-        self.bytes[length_at..][..4].copy_from_slice(&length.to_be_bytes());
+        self.encoder.writer_mut()[length_at..][..4].copy_from_slice(&length.to_be_bytes());
         Ok(())
     }
 
@@ -287,22 +245,16 @@ impl Writer {
     }
 
     pub(super) fn finish(self) -> Vec<u8> {
-        self.bytes
+        self.encoder.into_writer()
     }
+}
 
-    fn magnitude(&mut self, major: u8, tag: u64, magnitude: u128) {
-        match u64::try_from(magnitude) {
-            Ok(magnitude) => self.head(major, magnitude),
-            Err(_) => {
-                self.head(TAG, tag);
-                self.bytes(&magnitude.to_be_bytes()[magnitude.leading_zeros() as usize / 8..]);
-            }
-        }
-    }
+fn written<T>(result: Result<T, encode::Error<Infallible>>) {
+    result.expect("a vector accepts every write");
 }
 
 impl From<Vec<u8>> for Writer {
     fn from(bytes: Vec<u8>) -> Self {
-        Self { bytes, depth: 0 }
+        Self { encoder: Encoder::new(bytes), depth: 0 }
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::cbor::{LIST, MAP, Writer};
+use super::cbor::{Collection, Writer};
 
 /// Transcodes one value. The deserializer limits the depth.
 pub(super) struct Transcoder<'a>(pub(super) &'a mut Writer);
@@ -56,7 +56,7 @@ impl<'de> Visitor<'de> for Transcoder<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<(), A::Error> {
-        let (list, mut length) = (self.0.open_collection(LIST), 0);
+        let (list, mut length) = (self.0.open_collection(Collection::List), 0);
         while items.next_element_seed(Transcoder(self.0))?.is_some() {
             length += 1;
         }
@@ -64,7 +64,7 @@ impl<'de> Visitor<'de> for Transcoder<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        let (map, mut length) = (self.0.open_collection(MAP), 0);
+        let (map, mut length) = (self.0.open_collection(Collection::Map), 0);
         while entries.next_key_seed(KeyTranscoder(self.0))?.is_some() {
             entries.next_value_seed(Transcoder(self.0))?;
             length += 1;

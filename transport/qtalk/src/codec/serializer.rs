@@ -7,7 +7,7 @@ use serde::ser::{self, Serialize};
 
 use super::{
     CodecError,
-    cbor::{LIST, MAP, OpenCollection, Writer},
+    cbor::{Collection, OpenCollection, Writer},
 };
 
 type EncodeResult = Result<(), CodecError>;
@@ -52,20 +52,20 @@ macro_rules! compound {
 // === impl Writer ===
 
 impl Writer {
-    fn compound(&mut self, major: u8, length: Option<usize>) -> Compound<'_> {
+    fn compound(&mut self, collection: Collection, length: Option<usize>) -> Compound<'_> {
         let placeholder = match length {
             Some(length) => {
-                self.head(major, length as u64);
+                self.head(collection, length as u64);
                 None
             }
-            None => Some(self.open_collection(major)),
+            None => Some(self.open_collection(collection)),
         };
         Compound { writer: self, placeholder, length: 0 }
     }
 
     /// Opens a map whose only key is the variant name.
     fn variant(&mut self, name: &str) -> &mut Self {
-        self.head(MAP, 1);
+        self.head(Collection::Map, 1);
         self.text(name);
         self
     }
@@ -140,7 +140,7 @@ impl<'a> ser::Serializer for &'a mut Writer {
     }
 
     fn serialize_seq(self, length: Option<usize>) -> Result<Compound<'a>, CodecError> {
-        Ok(self.compound(LIST, length))
+        Ok(self.compound(Collection::List, length))
     }
 
     fn serialize_tuple(self, length: usize) -> Result<Compound<'a>, CodecError> {
@@ -162,7 +162,7 @@ impl<'a> ser::Serializer for &'a mut Writer {
     }
 
     fn serialize_map(self, length: Option<usize>) -> Result<Compound<'a>, CodecError> {
-        Ok(self.compound(MAP, length))
+        Ok(self.compound(Collection::Map, length))
     }
 
     fn serialize_struct(self, _: &'static str, length: usize) -> Result<Compound<'a>, CodecError> {

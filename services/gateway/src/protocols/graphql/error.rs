@@ -6,7 +6,7 @@ use qmesh::{Code, Outcome};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::dispatch::status::{Status, outcome_name};
+use crate::dispatch::status::Status;
 
 /// Maximum validation errors reported for a document.
 const ERRORS_MAX: usize = 16;
@@ -63,7 +63,7 @@ impl Error {
     }
 
     fn new(code: Code, outcome: Option<Outcome>, message: String) -> Self {
-        let outcome = outcome.map(outcome_name);
+        let outcome = outcome.map(Outcome::name);
         let extensions = Box::new(Extensions {
             code: code.name(),
             outcome,

@@ -1,9 +1,8 @@
 //! An uninhabited tracer type. Without the `opentelemetry` feature, the program cannot provide a tracer.
 
-use crate::telemetry::{
-    stand_in::Context,
-    tracer::{NewSpan, Sampling},
-};
+use opentelemetry::Context;
+
+use crate::telemetry::tracer::{NewSpan, Sampling};
 
 /// The program's tracer.
 #[derive(Clone, Debug)]

@@ -2,7 +2,9 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use crate::telemetry::{names::Status, stand_in::StringValue};
+use opentelemetry::StringValue;
+
+use crate::telemetry::names::Status;
 
 /// The program's meter.
 pub(crate) type Instruments = Infallible;
