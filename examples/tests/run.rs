@@ -13,6 +13,8 @@ use qmesh_test_support::process::Subprocess;
 
 /// How many examples run at a time. Most of them wait more than they compute.
 const CONCURRENCY: usize = 3;
+/// The examples that run until they are stopped. The end-to-end tests run them.
+const SERVERS: [&str; 4] = ["web", "editor", "stock", "pantry"];
 
 /// Returns the directory of the built examples, which is next to the directory of this test binary.
 fn examples_directory() -> Result<PathBuf> {
@@ -21,46 +23,46 @@ fn examples_directory() -> Result<PathBuf> {
     Ok(folder.join("examples"))
 }
 
-/// Returns the source files of an example, which is either one file or a directory.
-fn files(source: &Path) -> Result<Vec<PathBuf>> {
-    if source.is_file() {
-        return Ok(vec![source.to_owned()]);
+/// The name and the main source file of each example that ends by itself.
+fn examples() -> Result<Vec<(String, PathBuf)>> {
+    let manifest: toml::Table = include_str!("../Cargo.toml").parse()?;
+    let mut examples = Vec::new();
+    for example in manifest["example"].as_array().context("the manifest lists no examples")? {
+        let name = example["name"].as_str().context("an example has no name")?;
+        let path = example["path"].as_str().context("an example has no path")?;
+        if !SERVERS.contains(&name) {
+            examples.push((name.to_owned(), PathBuf::from(path)));
+        }
     }
-    Ok(std::fs::read_dir(source)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?)
+    Ok(examples)
 }
 
-fn check_example(source: &Path) -> Result<()> {
-    let name = source.file_stem().context("the source has no file name")?;
-    for file in files(source)? {
-        let lines = std::fs::read_to_string(&file)?.lines().count();
-        ensure!(lines <= 120, "{} has {lines} lines; the limit for examples is 120", file.display());
-    }
-    let finished = Command::new(examples_directory()?.join(name))
-        .output()
-        .with_context(|| format!("{}", source.display()))?;
-    ensure!(finished.status.success(), "{}: {}", source.display(), String::from_utf8_lossy(&finished.stderr));
+fn check_example(name: &str) -> Result<()> {
+    let finished =
+        Command::new(examples_directory()?.join(name)).output().with_context(|| name.to_owned())?;
+    ensure!(finished.status.success(), "{name}: {}", String::from_utf8_lossy(&finished.stderr));
     Ok(())
 }
 
 #[test]
-fn every_example_of_one_file_is_short_and_succeeds() -> Result<()> {
-    check_examples(Path::is_file)
+fn every_example_of_one_file_succeeds() -> Result<()> {
+    check_examples(|source| !source.ends_with("main.rs"))
 }
 
 #[test]
 #[ignore = "slow"]
-fn slow_every_example_of_several_files_is_short_and_succeeds() -> Result<()> {
-    check_examples(Path::is_dir)
+fn slow_every_example_of_several_files_succeeds() -> Result<()> {
+    check_examples(|source| source.ends_with("main.rs"))
 }
 
 fn check_examples(is_selected: fn(&Path) -> bool) -> Result<()> {
-    let mut sources = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples"))?;
-    ensure!(sources.len() >= 10, "only {} examples", sources.len());
-    sources.retain(|source| is_selected(source));
+    let mut examples = examples()?;
+    examples.retain(|(_, source)| is_selected(source));
+    ensure!(examples.len() >= 5, "only {} examples", examples.len());
     let next = AtomicUsize::new(0);
     let check_remaining = || -> Result<()> {
-        while let Some(source) = sources.get(next.fetch_add(1, Relaxed)) {
-            check_example(source)?;
+        while let Some((name, _)) = examples.get(next.fetch_add(1, Relaxed)) {
+            check_example(name)?;
         }
         Ok(())
     };

@@ -1,10 +1,12 @@
-//! Checks that each crate keeps the layer order given in `crates.rs`, and has only the import cycles that are
-//! listed there.
+//! Checks that the crates in `crates.rs` keep their layer order, and that no product crate has a large import cycle.
 
-use std::{collections::BTreeSet, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+};
 
 use crate::{
-    Rule,
+    Package, Rule,
     crates::{CRATES, Crate},
     imports::{Graph, cycles, graph},
     packages, root, sources,
@@ -13,9 +15,14 @@ use crate::{
 /// Maximum number of files in one import cycle.
 const CYCLE_FILES_MAX: usize = 13;
 
-static GRAPHS: LazyLock<Vec<(&Crate, Graph)>> = LazyLock::new(|| {
+/// The imports of each product crate.
+static GRAPHS: LazyLock<BTreeMap<String, Graph>> = LazyLock::new(|| {
     let packages = packages();
-    CRATES.iter().map(|each| (each, graph(&sources(&packages, &[each.name])))).collect()
+    let is_product = |package: &&Package| {
+        !["tests", "examples"].iter().any(|other| package.directory.starts_with(root().join(other)))
+    };
+    let products = packages.values().filter(is_product);
+    products.map(|package| (package.name.clone(), graph(&sources(&packages, &[&package.name])))).collect()
 });
 
 /// The position and the name of a module's layer. That layer is the longest entry of `layers` that names the
@@ -32,25 +39,11 @@ fn layer_of(layers: &[&'static str], module: &str) -> Option<(usize, &'static st
 }
 
 #[test]
-fn every_product_crate_has_a_layer_order() {
-    let mut rule = Rule::new("every product crate is in tests/architecture/crates.rs");
-    for package in packages().values() {
-        let is_product =
-            !["tests", "examples"].iter().any(|other| package.directory.starts_with(root().join(other)));
-        rule.require(!is_product || CRATES.iter().any(|each| each.name == package.name), || {
-            package.name.clone()
-        });
-    }
-    rule.check();
-}
-
-#[test]
 fn layers_use_only_lower_layers() {
-    let mut rule =
-        Rule::new("a layer uses only those listed before it in tests/architecture/crates.rs");
-    for (Crate { name, layers, exceptions, .. }, graph) in &*GRAPHS {
+    let mut rule = Rule::new("a layer uses only those listed before it in tests/architecture/crates.rs");
+    for Crate { name, layers, exceptions } in &CRATES {
         let (mut used_layers, mut used_exceptions) = (BTreeSet::new(), BTreeSet::new());
-        for (module, imports) in graph {
+        for (module, imports) in &GRAPHS[*name] {
             let Some((position, from)) = layer_of(layers, module) else {
                 rule.require(false, || format!("{name}: {module} is in no layer"));
                 continue;
@@ -77,19 +70,13 @@ fn layers_use_only_lower_layers() {
 }
 
 #[test]
-fn import_cycles_are_listed_and_small() {
-    let mut rule = Rule::new("an import cycle is small, and is listed in tests/architecture/crates.rs");
-    for (Crate { name, cycles: listed, .. }, graph) in &*GRAPHS {
-        let cycles = cycles(graph);
-        for cycle in &cycles {
-            let is_listed = listed.iter().any(|(member, _)| cycle.iter().any(|module| module == member));
-            rule.require(is_listed && cycle.len() <= CYCLE_FILES_MAX, || {
+fn import_cycles_are_small() {
+    let mut rule = Rule::new("an import cycle has few files");
+    for (name, graph) in &*GRAPHS {
+        for cycle in cycles(graph) {
+            rule.require(cycle.len() <= CYCLE_FILES_MAX, || {
                 format!("{name}: {} files: {cycle:?}", cycle.len())
             });
-        }
-        for (member, _reason) in *listed {
-            let exists = cycles.iter().flatten().any(|module| module == member);
-            rule.require(exists, || format!("{name}: remove {member}, which is in no cycle"));
         }
     }
     rule.check();

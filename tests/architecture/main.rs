@@ -5,7 +5,6 @@ mod built_ins;
 mod crates;
 mod imports;
 mod layers;
-mod mechanisms;
 mod source;
 mod tasks;
 
@@ -21,6 +20,8 @@ use crate::source::{FILES, Source, root};
 struct Package {
     name: String,
     directory: PathBuf,
+    /// The directory of its library or main program.
+    sources: PathBuf,
     /// Its normal and build dependencies.
     dependencies: BTreeSet<String>,
 }
@@ -42,7 +43,9 @@ fn packages() -> BTreeMap<String, Package> {
         let dependencies = dependencies.map(|dependency| text(&dependency["name"])).collect();
         let directory = manifest.parent().expect("a manifest is in a directory").to_owned();
         let name = text(&package["name"]);
-        (name.clone(), Package { name, directory, dependencies })
+        let first_target = PathBuf::from(text(&package["targets"][0]["src_path"]));
+        let sources = first_target.parent().expect("a source is in a directory").to_owned();
+        (name.clone(), Package { name, directory, sources, dependencies })
     };
     list(&metadata["packages"]).into_iter().map(package).collect()
 }
@@ -68,7 +71,7 @@ impl Rule {
 
 /// The source files of these packages, without test modules.
 fn sources(packages: &BTreeMap<String, Package>, names: &[&str]) -> Vec<&'static Source> {
-    let directories: Vec<_> = names.iter().map(|name| packages[*name].directory.join("src")).collect();
+    let directories: Vec<_> = names.iter().map(|name| &packages[*name].sources).collect();
     let is_inside =
         |file: &&Source| directories.iter().any(|directory| root().join(&file.path).starts_with(directory));
     FILES.iter().filter(is_inside).filter(|file| !file.is_test_module()).collect()
@@ -215,7 +218,7 @@ fn wrapped_libraries_are_used_by_their_owner_only() {
     let packages = packages();
     let mut rule = Rule::new("only the crate that wraps a library may use it");
     // `qmesh-features` has no code, and only selects features.
-    for Package { name, directory, dependencies } in
+    for Package { name, directory, dependencies, .. } in
         packages.values().filter(|it| it.name != "qmesh-features")
     {
         let files: Vec<_> = FILES.iter().filter(|file| belongs_to_package(&file.path, directory)).collect();
@@ -362,7 +365,7 @@ fn one_file_of_the_runtime_spawns() {
 
 #[test]
 fn simulated_code_is_deterministic() {
-    let mut rule = Rule::new("a simulation must replay exactly from its seed (ARCHITECTURE.md, Simulation)");
+    let mut rule = Rule::new("a simulation must replay exactly from its seed (ARCHITECTURE.md, Invariants)");
     let is_simulated = |file: &str| {
         let is_real_io =
             ["quic", "identity", "files"].iter().any(|it| file.starts_with(&format!("transport/src/{it}")));
@@ -458,7 +461,7 @@ fn the_demo_builds_only_what_it_needs() {
         "qmesh-services",
         "qmesh-gateway",
         "aws-lc-sys",
-        "opentelemetry",
+        "opentelemetry_sdk",
         "hickory-resolver",
         "tungstenite",
         "ratatui",

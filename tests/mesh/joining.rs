@@ -11,6 +11,7 @@ use qmesh::{
     Authority, Config, GossipProtocol, Identity, IssueOptions, Issuer, JoinError, MeshEvent, Node,
     NodeBuilder, Role, testing::Link,
 };
+use qmesh_test_support::files::move_file;
 use qmesh_tests::{TestMesh, millis, secs, watch};
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -325,7 +326,7 @@ async fn slow_externally_managed_certificate_files_are_not_renewed() {
     // The file names that cert-manager uses.
     let paths = [("attic.pem", "tls.crt"), ("attic.key.pem", "tls.key"), ("authority.pem", "ca.crt")];
     let [certificate, key, trusted] = paths.map(|(from, to)| {
-        fs::rename(attic.path().join(from), attic.path().join(to)).unwrap();
+        move_file(attic.path().join(from), attic.path().join(to));
         attic.path().join(to)
     });
     let before = fs::read(&certificate).unwrap();

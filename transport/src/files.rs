@@ -52,6 +52,7 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>, access: Access) -> io::Resu
 ///
 /// # Errors
 /// The file cannot be written. It is unchanged.
+#[expect(clippy::disallowed_methods, reason = "the content need not survive")]
 pub fn write_unsynced(path: &Path, content: impl AsRef<[u8]>, access: Access) -> io::Result<()> {
     let draft = Draft::create(path, access)?;
     draft.as_file().write_all(content.as_ref())?;
@@ -112,6 +113,7 @@ pub fn create_dir_all(directory: &Path, access: Access) -> io::Result<()> {
 ///
 /// # Errors
 /// The rename or a sync has failed.
+#[expect(clippy::disallowed_methods, reason = "this adds the syncs")]
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     if from.is_dir() {
         sync_directory(from)?;

@@ -37,6 +37,8 @@ pub(super) fn socket_id_of(_path: &str) -> Option<u64> {
 mod tests {
     use std::os::unix::net::UnixListener;
 
+    use qmesh_test_support::files::move_file;
+
     use super::*;
 
     #[test]
@@ -47,7 +49,7 @@ mod tests {
         let _other = UnixListener::bind(path("other")).unwrap();
         let one = socket_id_of(&path("one")).unwrap();
         assert_ne!(Some(one), socket_id_of(&path("other")));
-        fs::rename(path("one"), path("moved")).unwrap();
+        move_file(path("one"), path("moved"));
         assert_eq!((socket_id_of(&path("moved")), socket_id_of(&path("one"))), (Some(one), None));
     }
 

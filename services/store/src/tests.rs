@@ -89,7 +89,8 @@ async fn the_embedded_store_passes_the_suite() {
 async fn a_file_keeps_its_identity_and_its_salvaged_copy_has_another() {
     let folder = tempfile::tempdir().unwrap();
     let [new, upgraded, salvaged] = ["new", "upgraded", "salvaged"].map(|name| folder.path().join(name));
-    let earlier = zstd::decode_all(&include_bytes!("../../builtin/tests/messages/mailboxes-3.db.zst")[..]).unwrap();
+    let earlier =
+        zstd::decode_all(&include_bytes!("../../builtin/tests/messages/mailboxes-3.db.zst")[..]).unwrap();
     std::fs::write(&upgraded, earlier).unwrap();
     let id = async |path: &Path| {
         let mut store = Embedded::file(path);

@@ -1,7 +1,7 @@
 //! The golden vectors: the bytes that the protocol defines, independent of the code.
 //!
 //! `docs/protocol/vectors.txt` has a section for each crate, with lines `name = hex`. Indented lines
-//! continue the line above. `docs/protocol/nodes.md` and `docs/protocol/gossip.md` explain each vector.
+//! continue the line above. `docs/protocol/nodes.md` lists the pages that explain each vector.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub const TIME: u64 = 1_800_000_000;
 const ADVICE: &str = "\
 These bytes are what other versions and other implementations of the protocol send and expect. If you did not mean to
 change them, the code is wrong: leave docs/protocol/vectors.txt alone. If the change is intended, document it. For a field
-that old nodes skip, add a vector, and describe it in docs/protocol/nodes.md or docs/protocol/gossip.md. For a change that old
+that old nodes skip, add a vector, and describe it on a page that docs/protocol/nodes.md lists. For a change that old
 nodes would misread, raise PROTOCOL in runtime/src/wire/messages.rs, update the vector and its example on those pages, and add
 an entry under `Changed` in CHANGELOG.md.";
 

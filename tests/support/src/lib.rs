@@ -4,6 +4,7 @@
 //! - [`fuzz`]: runs the fuzz targets of `fuzz/` as ordinary tests
 //! - [`seeded`]: tests properties of parsers with random inputs
 //! - [`process`]: runs a program, reads its output and sends it signals
+//! - [`files`]: changes files as an operator would
 //! - [`clock`]: virtual time beside real I/O
 //! - [`size`]: a short and a full size of one test
 //! - [`wait`]: polls a condition until it holds
@@ -14,6 +15,7 @@
 //! dependency would make cargo build the crate under test twice.
 
 pub mod clock;
+pub mod files;
 pub mod fuzz;
 pub mod golden;
 #[cfg(unix)]

@@ -169,6 +169,7 @@ fn remove_stale(path: &Path) -> io::Result<()> {
     // A live socket may have replaced the file since the check. So move the file aside first, and restore it
     // if a process is listening on it.
     let moved_path = path.with_file_name(format!(".{inode:x}"));
+    #[expect(clippy::disallowed_methods, reason = "a socket has no content")]
     match fs::rename(path, &moved_path) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

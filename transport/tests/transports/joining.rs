@@ -7,6 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use qmesh_test_support::files::move_file;
 use qmesh_transport::{
     Address, Arrival, Authority, CertificateRequest, Credentials, HandshakeError, Identity, IdentityError,
     IssueOptions, Issuer, JoinError, QuicConfig, QuicEndpoint, Role,
@@ -153,7 +154,7 @@ async fn an_interrupted_join_leaves_usable_credentials() {
     // Simulate a disk that filled up after the certificate was written: the key is still in the join
     // request's file.
     let home = attic.path().join("nodes/attic");
-    std::fs::rename(home.join("key.pem"), home.join("0123.key.pem")).unwrap();
+    move_file(home.join("key.pem"), home.join("0123.key.pem"));
     let identity = Identity::open(attic.path()).unwrap();
     assert_eq!(identity.credentials("attic").unwrap().id(), id);
     std::fs::write(home.join("key.pem"), "the key of an older certificate").unwrap();

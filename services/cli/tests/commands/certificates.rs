@@ -9,6 +9,7 @@ use std::{
 };
 
 use qmesh::{Authority, ControlClient, Identity, IssueOptions, Role};
+use qmesh_test_support::files::move_file;
 use serde_json::{Value, json};
 use tokio::{
     net::TcpStream,
@@ -108,7 +109,7 @@ async fn a_client_that_cannot_renew_is_warned_and_later_told_when_its_certificat
     // A mounted secret consists of symlinks, which are never replaced.
     let mounted = |age| {
         let client = aged_client(&ca_host, age, 90);
-        fs::rename(client.path().join("ops.pem"), client.path().join("data")).unwrap();
+        move_file(client.path().join("ops.pem"), client.path().join("data"));
         symlink("data", client.path().join("ops.pem")).unwrap();
         client
     };
@@ -231,8 +232,8 @@ async fn an_interrupted_rotation_resumes_after_a_node_has_spread_the_new_root() 
     fs::copy(&key, &saved).unwrap();
     let list = Authority::open(&dir).unwrap().begin_replacement().unwrap();
     // Undo the last step.
-    fs::rename(&key, dir.join("successor.key.pem")).unwrap();
-    fs::rename(&saved, &key).unwrap();
+    move_file(&key, dir.join("successor.key.pem"));
+    move_file(&saved, &key);
     let _cellar = host.start(&["serve", "echo.Echo", "--name", "cellar"]).await;
     assert_refused(&host, &["ca", "revoke", "attic"], "resume it first").await;
     let resumed = host.json(&["ca", "rotate"]).await;
@@ -286,7 +287,7 @@ async fn force_does_not_shut_out_a_running_node() {
     let ((ca_host, cellar), attic) = (ca_host().await, Host::new());
     let root = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
     let [certificate, ..] = root.issue("attic", Role::Node).unwrap().write(attic.path()).unwrap();
-    fs::rename(&certificate, attic.path().join("data")).unwrap();
+    move_file(&certificate, attic.path().join("data"));
     symlink("data", &certificate).unwrap();
     let _node = attic.start(&["serve", "clock.Clock", "--cert", "attic.pem", "--seed", cellar.url()]).await;
     ca_host.eventually(&["nodes"], |nodes| names(nodes, "name") == ["attic", "cellar"]).await;

@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
 use qmesh::{Identity, Node};
+use qmesh_test_support::files::move_file;
 use serde_json::{Value, json};
 
 use crate::host::Host;
@@ -150,7 +151,7 @@ async fn an_export_preserves_field_numbers_other_contracts_symlinks_and_permissi
         file["contracts"]["tests.Asleep"] = file["contracts"]["tests.Tally"].clone();
     });
     let (link, real) = (host.path().join("contracts.lock"), host.path().join("real.lock"));
-    fs::rename(&link, &real).unwrap();
+    move_file(&link, &real);
     fs::set_permissions(&real, fs::Permissions::from_mode(0o640)).unwrap();
     std::os::unix::fs::symlink(&real, &link).unwrap();
 

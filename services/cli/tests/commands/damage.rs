@@ -1,5 +1,6 @@
 //! How a node and `verify` handle a damaged file.
 
+use qmesh_test_support::files::move_file;
 use serde_json::{Value, json};
 
 use crate::host::{Host, NodeProcess};
@@ -60,7 +61,7 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     assert!(std::fs::read(&headless).unwrap() == bytes);
     let again = host.run(&["mailbox", "verify", &headless, "--salvage", &new]).await;
     assert!(again.code == 1 && again.stderr.contains("exists already"), "{again:?}");
-    std::fs::rename(&new, &file).unwrap();
+    move_file(&new, &file);
     let _third = start_mailbox_node(&host, &file).await;
     let forgotten = host.run(&["mailbox", "forget", "post"]).await;
     assert_eq!(forgotten.code, 0, "{forgotten:?}");

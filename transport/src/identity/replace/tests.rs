@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use qmesh_test_support::files::move_file;
 use tempfile::TempDir;
 
 use super::*;
@@ -154,7 +155,7 @@ fn an_interrupted_replacement_resumes_with_the_same_key() {
     let (home, before) = (dir.path().join("authority"), dir.path().join("before"));
     copy_files(&home, &before);
     let first = old.begin_replacement().unwrap();
-    fs::rename(home.join(KEY_FILE), home.join(PENDING_KEY_FILE)).unwrap();
+    move_file(home.join(KEY_FILE), home.join(PENDING_KEY_FILE));
     fs::copy(before.join(KEY_FILE), home.join(KEY_FILE)).unwrap();
     assert_eq!(Authority::open(&home).unwrap().signer(), old.signer());
     assert_eq!(old.begin_replacement().unwrap().authority(), first.authority());

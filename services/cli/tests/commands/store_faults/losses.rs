@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
-use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
+use qmesh_test_support::{files::move_file, process::STEP_TIMEOUT, wait::eventually};
 use serde_json::Value;
 
 use super::{
@@ -87,7 +87,7 @@ pub(super) async fn an_older_copy_is_reported_until_it_is_accepted(mut scene: Sc
     }
     write_each(scene.start().await).await;
     scene.kill().await;
-    files(&scene, ".copy").iter().for_each(|copy| fs::rename(copy, copy.with_extension("db")).unwrap());
+    files(&scene, ".copy").iter().for_each(|copy| move_file(copy, copy.with_extension("db")));
     if scene.has_database() {
         scene.connect_to(&format!("{} dbname=copy", scene.database().url()));
     }
@@ -130,7 +130,7 @@ async fn copy_between_writes(scene: &mut Scene) {
 }
 
 async fn assert_the_copies_are_older(mut scene: Scene) {
-    files(&scene, ".copy").iter().for_each(|copy| fs::rename(copy, copy.with_extension("db")).unwrap());
+    files(&scene, ".copy").iter().for_each(|copy| move_file(copy, copy.with_extension("db")));
     let _caller = scene.start().await;
     ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
 }
@@ -172,7 +172,7 @@ pub(super) async fn a_store_that_is_replaced_under_its_node_confirms_nothing(mut
         }
         fs::copy(&file, &copy).unwrap();
     }
-    files(&scene, ".copy").iter().for_each(|copy| fs::rename(copy, copy.with_extension("db")).unwrap());
+    files(&scene, ".copy").iter().for_each(|copy| move_file(copy, copy.with_extension("db")));
     if scene.has_database() {
         scene.database().sql("TRUNCATE qmesh_stores, qmesh_entities, qmesh_mailboxes");
     }
