@@ -7,7 +7,7 @@
 //! Schomaker, "Weighted Distributed Hash Tables", 2005.)
 //!
 //! All nodes must compute the same owner, so the algorithm uses only integer arithmetic, and golden vectors
-//! pin the results. `docs/protocol/nodes.md` specifies it.
+//! pin the results. `docs/protocol/calls.md` specifies it.
 
 use std::{any::Any, cmp::Ordering, fmt, sync::Arc};
 

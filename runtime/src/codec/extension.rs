@@ -1,4 +1,4 @@
-//! Extension types for values that plain MessagePack cannot represent. `docs/protocol/nodes.md` describes
+//! Extension types for values that plain MessagePack cannot represent. `docs/protocol/calls.md` describes
 //! them.
 
 /// Nested `Some`s around an empty value (`None` or `()`). The two bytes hold the count: 1 for `Some(None)`, 2

@@ -64,7 +64,7 @@ pub(crate) enum Command {
     /// Run a gateway for external clients: gRPC, HTTP with JSON, GraphQL and browsers.
     Gateway(commands::gateway::Args),
     /// Expose an HTTP, TCP or Unix socket server to the mesh under a name.
-    Expose(commands::expose::Args),
+    Expose(Box<commands::expose::Args>),
     /// Forward a local port to an exposed server.
     Forward(commands::forward::Args),
     /// Publish a gRPC server's services, or a qtalk program, in the mesh.

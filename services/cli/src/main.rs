@@ -111,7 +111,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Up(up) => Box::pin(commands::up::run(up, process, output)).await,
         Command::Serve(serve) => Box::pin(commands::serve::run(serve, process, output)).await,
         Command::Gateway(gateway) => Box::pin(commands::gateway::run(gateway, process, output)).await,
-        Command::Expose(expose) => Box::pin(commands::expose::run(expose, process, output)).await,
+        Command::Expose(expose) => Box::pin(commands::expose::run(*expose, process, output)).await,
         Command::Import(import) => Box::pin(commands::import::run(import, process, output)).await,
         Command::Forward(forward) => Box::pin(commands::forward::run(forward, process, output)).await,
         Command::Host(host) => Box::pin(commands::host::run(host, process)).await,

@@ -24,7 +24,7 @@
 //! ```
 //!
 //! The client drives both export and import, and calls each instance directly. Each instance therefore
-//! authorizes the caller, and no single instance has to stay up throughout. `docs/operate/mailbox-backup.md` lists
+//! authorizes the caller, and no single instance has to stay up throughout. `docs/operate/backup.md` lists
 //! the guarantees.
 
 mod error;

@@ -1,4 +1,4 @@
-//! MessagePack: the mesh codecs of `docs/protocol/nodes.md`, and the values of `docs/protocol/workers.md`.
+//! MessagePack: the mesh codecs of `docs/protocol/calls.md`, and the values of `docs/protocol/workers.md`.
 
 use std::{fmt, io::Write as _};
 
