@@ -40,6 +40,7 @@ pub use latency::Latency;
 pub use logs::{LogFilter, LogLevel, LogPage, LogRecord};
 pub use mesh::{MethodInfo, NodeInfo, ServiceInfo};
 pub use outline::{CallPart, Outline, OutlineRow};
+pub use stores::STATE_PREFIX;
 pub(crate) use stores::{StoreReport, UnusableStore};
 pub(crate) use traces::WITHHELD;
 pub use traces::{SpanInfo, TraceFilter, TraceInfo, TraceRow};

@@ -7,6 +7,7 @@ use crate::{
     codec::Json,
     control::query::{Answer, InstanceCall, Query},
     node::{NodeInner, diagnostics::store_servers::is_state_companion},
+    report::STATE_PREFIX,
 };
 
 const DELETES_REFUSED: &str = "a console without a token may not delete stored state; start its node with \
@@ -47,5 +48,5 @@ fn deletes(node: &NodeInner, service: &str, method: &str, arguments: &Json) -> b
         let mut offers = snapshot.endpoints(service).iter().filter_map(|it| it.service(service)).peekable();
         offers.peek().is_some() && !offers.any(is_state_companion)
     };
-    is_deletion && service.starts_with("state.") && !is_ordinary()
+    is_deletion && service.starts_with(STATE_PREFIX) && !is_ordinary()
 }

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// The start of the name of the companion through which operators reach the state of a durable service. The name of
+/// that service follows.
+pub const STATE_PREFIX: &str = "state.";
+
 /// A store that keeps its node from being ready.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, num::NonZeroU32, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh::{CallError, Failure, NodeRef, Outcome, Reason, Status, durable::Schedule as _};
+use qmesh::{
+    CallError, Failure, NodeRef, Outcome, Reason, Status,
+    durable::{STATE_PREFIX, Schedule as _},
+};
 use qmesh_services::topics::Topics;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
@@ -138,7 +141,7 @@ impl Shared {
         let Number(limit) = fields.read("limit").map_err(invalid)?;
         let page =
             json!({ "index": text("index")?, "value": value, "after": text("after")?, "limit": limit });
-        let state = self.node.dynamic(&format!("state.{}", text("service")?.unwrap_or_default()));
+        let state = self.node.dynamic(&format!("{STATE_PREFIX}{}", text("service")?.unwrap_or_default()));
         match state.call("find", &page).await {
             Ok(keys) => Ok(encode(&keys)),
             Err(CallError::Failed(failure)) => Err(failure.into()),
@@ -166,7 +169,7 @@ impl Shared {
         let version = self.services.version(&service).filter(|it| it.definition.entity.is_some());
         let version = version.ok_or_else(|| invalid(format!("this node has no entities of {service}")))?;
         let mut reminded = version.reminded.subscribe();
-        let state = self.node.dynamic(&format!("state.{service}")).at(self.node.name());
+        let state = self.node.dynamic(&format!("{STATE_PREFIX}{service}")).at(self.node.name());
         let schedules = version.definition.entity.iter().flat_map(|entity| &entity.schedules);
         let mut schedules = schedules.filter(|(schedule, _)| *schedule == name);
         let id =

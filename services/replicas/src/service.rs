@@ -3,7 +3,10 @@
 use std::{fmt, sync::Arc};
 
 use futures_util::TryFutureExt as _;
-use qmesh::{Caller, Decision, NodeBuilder, durable::Store};
+use qmesh::{
+    Caller, Decision, NodeBuilder,
+    durable::{STATE_PREFIX, Store},
+};
 
 use crate::{
     access::{Access, Right},
@@ -108,7 +111,7 @@ impl<S: Store + Clone> ReplicaService<S> {
         let is_restricted = has_rights || authorizer.is_some();
         let guard_rows = move |caller: &Caller, service: &str, _: &str| {
             let is_denied =
-                is_restricted && service.starts_with("state.") && caller.to_string() == "client/console";
+                is_restricted && service.starts_with(STATE_PREFIX) && caller.to_string() == "client/console";
             if is_denied { Decision::Deny } else { Decision::Allow }
         };
         let node = authorizer.map(authorizer::server).into_iter().fold(node, NodeBuilder::serve);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use qmesh_discovery::{NodeRecord, ServiceRecord, Snapshot};
 
-use crate::{call::released::MAILBOX_SERVICE, collections::CollectByInsert};
+use crate::{call::released::MAILBOX_SERVICE, collections::CollectByInsert, report::STATE_PREFIX};
 
 /// Maximum services to remember. Further ones are ignored.
 const STORE_SERVICES_MAX: usize = 1024;
@@ -16,7 +16,9 @@ pub(crate) struct StoreServers(BTreeMap<String, String>);
 /// Whether this is the companion through which operators reach the state of a durable service. Its version is the id
 /// of the store.
 pub(crate) fn is_state_companion(ServiceRecord { name, version, .. }: &ServiceRecord) -> bool {
-    name.starts_with("state.") && version.len() == 16 && version.bytes().all(|it| it.is_ascii_hexdigit())
+    name.starts_with(STATE_PREFIX)
+        && version.len() == 16
+        && version.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 impl StoreServers {
@@ -32,7 +34,7 @@ impl StoreServers {
     /// See [`About::absent_stores`](crate::About::absent_stores).
     pub(crate) fn absent(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
         let absent = self.0.iter().filter(|(service, _)| snapshot.endpoints(service).is_empty());
-        let plain = |service: &str| service.strip_prefix("state.").unwrap_or(service).to_owned();
+        let plain = |service: &str| service.strip_prefix(STATE_PREFIX).unwrap_or(service).to_owned();
         absent.map(|(service, node)| (plain(service), node.clone())).collect_by_insert()
     }
 

@@ -1,7 +1,10 @@
 //! The marks that built-in services lack on nodes, and in lock files, up to commit a7e3c939. Add no name here:
 //! a contract declares its own marks.
 
-use qmesh::description::{Description, MethodDescription};
+use qmesh::{
+    description::{Description, MethodDescription},
+    durable::STATE_PREFIX,
+};
 
 /// These services take `&self` only to run concurrently. Their reads are idempotent, or return a stream.
 pub(super) fn writes(description: &Description, method: &MethodDescription) -> Option<&'static str> {
@@ -25,5 +28,5 @@ pub(super) fn changes_with(description: &Description) -> Option<&'static str> {
 
 fn is_state(description: &Description) -> bool {
     let has_method = |name| description.methods.iter().any(|it| it.name == name);
-    description.service.starts_with("state.") && ["show", "export", "import"].into_iter().all(has_method)
+    description.service.starts_with(STATE_PREFIX) && ["show", "export", "import"].into_iter().all(has_method)
 }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use qmesh::policy::ChangeError;
+use qmesh::{durable::STATE_PREFIX, policy::ChangeError};
 use qmesh_services::mailbox::{
     self,
     backup::{__cli::Spool, BackupError, Backups, Contents},
@@ -34,7 +34,6 @@ use crate::{
         mailbox::backup::{Connections, InstanceArgs, describe_damage, explain},
         state::{
             backup::check_for_damage,
-            connection::ADMIN_PREFIX,
             instances::{Instances, MeshTarget},
             print::report,
             snapshots::{DEFAULT_HOLD_MAX, Exported, export_at_one_instant},
@@ -190,11 +189,11 @@ async fn connect(args: &Args) -> anyhow::Result<(Instances, bool, Option<Invento
     let is_named = |service: &str| args.services.iter().any(|named| named == service);
     let durable = Vec::from_iter(args.services.iter().filter(|it| *it != mailbox::SERVICE).cloned());
     let mut instances = Instances::connect(&args.mesh.target, (!is_whole).then_some(&durable)).await?;
-    let is_covered = |service: &str| match service.strip_prefix(ADMIN_PREFIX) {
+    let is_covered = |service: &str| match service.strip_prefix(STATE_PREFIX) {
         Some(durable) => is_whole || is_named(durable),
         None => is_whole && service == mailbox::SERVICE,
     };
-    instances.require_all_nodes(&args.mesh, is_covered).await?;
+    instances.require_all_nodes(&args.mesh.without, is_covered, MeshTarget::remedy).await?;
     if !is_whole {
         return Ok((instances, is_named(mailbox::SERVICE), None));
     }

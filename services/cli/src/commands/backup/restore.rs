@@ -7,7 +7,10 @@ use std::{
 };
 
 use anyhow::Context as _;
-use qmesh::{About, durable::Listed};
+use qmesh::{
+    About,
+    durable::{Listed, STATE_PREFIX},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -25,7 +28,6 @@ use crate::{
         },
         state::{
             backup::upload,
-            connection::ADMIN_PREFIX,
             instances::{Instances, MeshTarget},
             print::report,
         },
@@ -116,9 +118,10 @@ async fn verify(args: &Args, manifest: &Manifest) -> anyhow::Result<Instances> {
     policy::read(&args.directory, manifest)?;
     let names = Vec::from_iter(manifest.services.keys().cloned());
     let mut instances = Instances::connect(&args.mesh.target, Some(&names)).await?;
-    let is_covered =
-        |admin: &str| admin.strip_prefix(ADMIN_PREFIX).is_some_and(|it| manifest.services.contains_key(it));
-    instances.require_all_nodes(&args.mesh, is_covered).await?;
+    let is_covered = |admin: &str| {
+        admin.strip_prefix(STATE_PREFIX).is_some_and(|service| manifest.services.contains_key(service))
+    };
+    instances.require_all_nodes(&args.mesh.without, is_covered, MeshTarget::remedy).await?;
     for (service, trailer) in &manifest.services {
         let (node, file) = (instances.any(service), state_file(&args.directory, service));
         if !args.replace && !node.call::<Vec<Listed>>("list", json!({ "after": null })).await?.is_empty() {

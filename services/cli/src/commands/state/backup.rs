@@ -47,7 +47,7 @@ pub(super) async fn export(
         // Each shard has a snapshot of its own.
         let mut instances = Instances::connect(target, Some(std::slice::from_ref(name))).await?;
         let remedy = |node: &str| format!("use `qmesh backup DIRECTORY {name} --without {node}`");
-        instances.require_all_nodes_but(&[], |service| service == node.admin, remedy).await?;
+        instances.require_all_nodes(&[], |service| service == node.admin, remedy).await?;
         let outputs = vec![(name.clone(), writer)];
         let exported =
             export_at_one_instant(&mut instances, outputs, DEFAULT_HOLD_MAX, async { Ok(()) }).await;

@@ -1,6 +1,6 @@
 //! A connection to the service that administers a durable service's store.
 
-use qmesh::{CallError, Code, ControlClient, ServiceError, Status};
+use qmesh::{CallError, Code, ControlClient, ServiceError, Status, durable::STATE_PREFIX};
 use qmesh_terminal::exit::{Exit, Problem};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -10,9 +10,6 @@ use crate::{
     connect::{EndOfHeading, Target, identity::client_identity},
     stock_calls::{TIMEOUTS, connect_to_server},
 };
-
-/// The start of the name of the service that administers a durable service's store.
-pub(crate) const ADMIN_PREFIX: &str = "state.";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Service {
@@ -34,7 +31,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(super) async fn open(Service { name, target, .. }: &Service) -> anyhow::Result<Self> {
-        let (caller, admin) = (client_identity(&target.identity)?, format!("{ADMIN_PREFIX}{name}"));
+        let caller = client_identity(&target.identity)?;
+        let admin = format!("{STATE_PREFIX}{name}");
         let error = match Box::pin(connect_to_server(target, &caller, &admin, ".durable(store)")).await {
             Ok(client) => return Ok(Self { client, admin }),
             Err(error) => error,
@@ -47,7 +45,7 @@ impl Connection {
 
     /// Directs the following calls to another service of the node.
     pub(super) fn of(&mut self, service: &str) -> &mut Self {
-        self.admin = format!("{ADMIN_PREFIX}{service}");
+        self.admin = format!("{STATE_PREFIX}{service}");
         self
     }
 
@@ -68,7 +66,7 @@ pub(super) async fn explain_missing(
     name: &str,
     error: anyhow::Error,
 ) -> anyhow::Result<anyhow::Error> {
-    let admin = format!("{ADMIN_PREFIX}{name}");
+    let admin = format!("{STATE_PREFIX}{name}");
     let is_durable = services::find(client, &admin).await?.is_ok_and(|found| found == admin);
     Ok(match services::find(client, name).await? {
         _ if is_durable => error,

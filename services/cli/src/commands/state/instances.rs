@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use futures_util::future::join_all;
-use qmesh::{About, ControlClient, ServiceInfo};
+use qmesh::{About, ControlClient, ServiceInfo, durable::STATE_PREFIX};
 use qmesh_services::mailbox;
 use qmesh_terminal::{
     exit::{Exit, Problem},
@@ -13,7 +13,7 @@ use qmesh_terminal::{
 use serde_json::{Value, json};
 
 use super::{
-    connection::{ADMIN_PREFIX, Connection, explain_missing},
+    connection::{Connection, explain_missing},
     print::report,
 };
 use crate::{
@@ -66,6 +66,13 @@ pub(super) async fn pause(args: PauseArgs, is_paused: bool, output: OutputFormat
     report(&json!({ done: names }), &format!("{done} {}", names.join(", ")), output)
 }
 
+impl MeshTarget {
+    /// Says how a command with these flags goes on without a node.
+    pub(crate) fn remedy(node: &str) -> String {
+        format!("add `--without {node}`")
+    }
+}
+
 impl Instances {
     /// Connects to the instances of these services, or of all durable services.
     pub(crate) async fn connect(target: &Target, wanted: Option<&[String]>) -> anyhow::Result<Self> {
@@ -73,9 +80,10 @@ impl Instances {
         let entry = Box::pin(target.connect_as(&caller)).await?;
         let mut this = Self { entry, services: BTreeMap::new(), connections: BTreeMap::new() };
         let served = this.entry.services().await?;
-        let all = served.iter().filter_map(|it| Some(it.name.strip_prefix(ADMIN_PREFIX)?.to_owned()));
+        let all =
+            served.iter().filter_map(|service| Some(service.name.strip_prefix(STATE_PREFIX)?.to_owned()));
         for service in wanted.map_or_else(|| all.collect(), <[_]>::to_vec) {
-            let admin = format!("{ADMIN_PREFIX}{service}");
+            let admin = format!("{STATE_PREFIX}{service}");
             let nodes = match serving_nodes(&mut this.entry, &admin, ".durable(store)").await {
                 Ok(nodes) => nodes,
                 Err(error) => return Err(explain_missing(&mut this.entry, &service, error).await?),
@@ -102,17 +110,8 @@ impl Instances {
     }
 
     /// Fails if a node with one of the covered services has stopped responding. It may still write to a shared
-    /// store, or have the only copy of its data.
+    /// store, or have the only copy of its data. `remedy` says how to go on without a node.
     pub(crate) async fn require_all_nodes(
-        &mut self,
-        mesh: &MeshTarget,
-        is_covered: impl Fn(&str) -> bool,
-    ) -> anyhow::Result<()> {
-        self.require_all_nodes_but(&mesh.without, is_covered, |node| format!("add `--without {node}`")).await
-    }
-
-    /// `remedy` says how to go on without a node.
-    pub(super) async fn require_all_nodes_but(
         &mut self,
         without: &[String],
         is_covered: impl Fn(&str) -> bool,
@@ -122,7 +121,8 @@ impl Instances {
             if let Some(service) = node.services.iter().find(|service| is_covered(service))
                 && !without.contains(&node.name)
             {
-                let (name, service) = (&node.name, service.trim_start_matches(ADMIN_PREFIX));
+                let name = &node.name;
+                let service = service.trim_start_matches(STATE_PREFIX);
                 let hint = format!("start it, or make sure that it no longer runs and {}", remedy(name));
                 let what = format!("{name} served {service}, and has stopped responding");
                 return Err(Problem::new(Exit::NotSent, what).hint(hint).into());
@@ -153,7 +153,7 @@ impl Instances {
     /// Whether the directory still lists the same instances.
     pub(crate) async fn are_unchanged(&mut self) -> anyhow::Result<bool> {
         Ok(self.entry.services().await?.iter().all(|ServiceInfo { name, nodes, .. }| {
-            let known = name.strip_prefix(ADMIN_PREFIX).and_then(|service| self.services.get(service));
+            let known = name.strip_prefix(STATE_PREFIX).and_then(|service| self.services.get(service));
             known.is_none_or(|known| nodes.iter().all(|node| known.contains(node)))
         }))
     }

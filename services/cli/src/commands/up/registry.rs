@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use qmesh::{
     Code, Context, Describe, NodeBuilder, NodeRef, Role, Status,
-    durable::{StoreId, StoreRecord},
+    durable::{STATE_PREFIX, StoreId, StoreRecord},
     files::{self, Access},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -237,7 +237,7 @@ fn announced_stores(node: &NodeRef) -> BTreeMap<String, Entry> {
     let mut stores = BTreeMap::<String, Entry>::new();
     for record in node.directory().snapshot().nodes() {
         for companion in &record.services {
-            if let Some(service) = companion.name.strip_prefix("state.")
+            if let Some(service) = companion.name.strip_prefix(STATE_PREFIX)
                 && is_valid(service, &companion.version)
                 && !companion.version.starts_with(MEMORY_ID_PREFIX)
                 && stores.get(service).is_none_or(|other| companion.version < other.id)
