@@ -5,8 +5,9 @@ mod workflow;
 use qmesh::{
     Code,
     description::{Description, MethodDescription, ParameterDescription, StateDescription, TypeDescription},
+    durable::UNSTORED_KEYWORDS,
 };
-use qmesh_schema::{Contract, Format};
+use qmesh_schema::{Contract, Format, Signature};
 use qmesh_services::Cron;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -167,17 +168,17 @@ impl OfferedMethod {
             return Err(format!("the parameter {:?} of {name} needs a name like `item_id`", parameter.name));
         }
         let parameters = Vec::from_iter(parameters.into_iter().map(OfferedParameter::describe));
-        let list = parameters.iter().map(|parameter| format!("{}: {}", parameter.name, parameter.ty.rust));
-        let list =
-            Vec::from_iter(list.chain(upload.iter().map(|_| "upload: Receiver<_>".to_owned()))).join(", ");
-        let output = match (one_way, download) {
-            (true, _) => "one-way",
-            (false, true) => "-> Receiver<_>",
-            (false, false) => "-> _",
+        let signature = Signature {
+            name: &name,
+            parameters: parameters.iter().map(|parameter| (&*parameter.name, &*parameter.ty.rust)).collect(),
+            upload_item: upload.is_some().then_some("_"),
+            answer: "_",
+            download,
+            one_way,
         };
         let error = if error_data.is_some() { status_schema(error_data) } else { reference(STATUS) };
         Ok(MethodDescription {
-            signature: format!("{name}({list}) {output}"),
+            signature: signature.to_string(),
             name,
             docs,
             parameters,
@@ -251,7 +252,9 @@ impl<'a> Shape<'a> {
         let mut shape = Map::new();
         for (keyword, value) in keywords {
             let value = match (keyword.as_str(), value) {
-                ("title" | "description" | "default" | "examples" | "discriminator", _) => continue,
+                (keyword, _) if UNSTORED_KEYWORDS.contains(&keyword) || keyword == "discriminator" => {
+                    continue;
+                }
                 ("properties", Value::Object(fields)) => {
                     let field =
                         |(name, field): (&String, _)| Some((name.clone(), self.of(field, depth + 1)?));

@@ -5,6 +5,7 @@ mod from_proto;
 mod from_rust;
 pub(crate) mod marks;
 mod older_nodes;
+pub(crate) mod signature;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 

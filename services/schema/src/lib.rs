@@ -23,6 +23,8 @@ pub mod types;
 mod typescript;
 
 pub use check::{Break, Client, check};
+#[doc(hidden)]
+pub use contract::signature::Signature;
 pub use contract::{Contract, ContractError, Method, RustOnly};
 pub use convert::{
     ConvertError, Converter, Form, Format, JsonText, Part, Shallow, ValueError, cbor_to_json,

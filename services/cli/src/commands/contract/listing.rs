@@ -2,7 +2,7 @@
 
 use qmesh::__cli::has_placeholder_types;
 use qmesh_schema::{
-    Contract, Method,
+    Contract, Method, Signature,
     types::{Definition, Field, Shape, Tagging, Type},
 };
 use qmesh_terminal::output::{Shade, bold, faint, shaded};
@@ -41,14 +41,15 @@ pub(super) fn render(contract: &Contract) -> String {
 
 /// The signature of a method whose types are only in its schemas.
 fn signature_of(method: &Method) -> String {
-    let parameters = method.parameters.fields.iter().map(|field| format!("{}: {}", field.name, field.ty));
-    let upload = method.upload_item.iter().map(|item| format!("upload: Receiver<{item}>"));
-    let output = match (method.one_way, method.download) {
-        (true, _) => "one-way".to_owned(),
-        (false, true) => format!("-> Receiver<{}>", method.answer),
-        (false, false) => format!("-> {}", method.answer),
+    let signature = Signature {
+        name: &method.name,
+        parameters: method.parameters.fields.iter().map(|field| (&*field.name, &field.ty)).collect(),
+        upload_item: method.upload_item.as_ref(),
+        answer: &method.answer,
+        download: method.download,
+        one_way: method.one_way,
     };
-    format!("{}({}) {output}", method.name, Vec::from_iter(parameters.chain(upload)).join(", "))
+    signature.to_string()
 }
 
 impl Lines {

@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use heck::ToSnakeCase as _;
 use qmesh::description::{Description, MethodDescription, ParameterDescription, TypeDescription};
+use qmesh_schema::Signature;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -175,16 +176,20 @@ impl PeerMethod {
         let ty = |rust: &str, schema: Value| TypeDescription { rust: rust.to_owned(), schema: Some(schema) };
         let any = || ty("_", json!({}));
         let parameter = |name: &str, ty| ParameterDescription { name: name.to_owned(), ty };
-        let parameters = match &self.parameters {
+        let parameters: Vec<_> = match &self.parameters {
             Some(names) => names.iter().map(|name| parameter(name, any())).collect(),
             None => vec![parameter(ALL_ARGUMENTS, ty("..", json!({"type": ["array", "null"], "items": {}})))],
         };
-        let mut list: Vec<_> =
-            parameters.iter().map(|parameter| format!("{}: {}", parameter.name, parameter.ty.rust)).collect();
-        list.extend(self.upload.then(|| "upload: Receiver<_>".to_owned()));
-        let output = if self.download { "Receiver<_>" } else { "_" };
+        let signature = Signature {
+            name: &self.name,
+            parameters: parameters.iter().map(|parameter| (&*parameter.name, &*parameter.ty.rust)).collect(),
+            upload_item: self.upload.then_some("_"),
+            answer: "_",
+            download: self.download,
+            one_way: false,
+        };
         MethodDescription {
-            signature: format!("{}({}) -> {output}", self.name, list.join(", ")),
+            signature: signature.to_string(),
             name: self.name.clone(),
             docs: String::new(),
             parameters,
