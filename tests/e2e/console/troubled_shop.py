@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
-"""The programs of a shop in which incidents.py stages its incidents.
+"""The programs of a shop in which test_incidents.py stages its incidents.
 
-    troubled_shop.py front|orders|warehouse|visitors FLAGS
+    python -m e2e.console.troubled_shop front|orders|warehouse|visitors FLAGS
 
 FLAGS are those of a node. `front` and `visitors` make the calls: for each line of their input, they run the
 function of that name, and then print the name.

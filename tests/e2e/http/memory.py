@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Prints the resident memory of both nodes while a slow client downloads a file from nginx, and fails if it grows.
 
 The client limits its rate, and after each tenth of the file it stops reading, so that all buffers fill.
@@ -10,10 +9,10 @@ import time
 from http.client import HTTPConnection
 from pathlib import Path
 
-from web import MIB, PATIENCE, ask, check, web
-
-# isort: split
-from routes import nodes
+from e2e.http.web import MIB, Web, ask
+from e2e.support.isolation import private_network
+from e2e.support.waiting import PATIENCE
+from e2e.tunnels.routes import nodes
 
 GROWTH_MIB_MAX = 32
 
@@ -31,10 +30,10 @@ def main() -> None:
     parser.add_argument("--path", choices=("quic", "unix"), default="quic")
     options = parser.parse_args()
     tenth = int(options.gigabytes * 1e8)
-    with web(options.qmesh) as here:
-        with open(here.files / "huge", "wb") as file:
+    with private_network(), Web(options.qmesh) as mesh:
+        with open(mesh.files / "huge", "wb") as file:
             file.truncate(10 * tenth)
-        route = nodes(here, "qmesh", options.path, {"nginx": here.nginx()}, "http")
+        route = nodes(mesh, "qmesh", options.path, {"nginx": mesh.nginx()}, "http")
         port, processes, buffer = route.ports["nginx"], route.proxies["nginx"], memoryview(bytearray(MIB))
 
         def row(name: str, field: str = "VmRSS") -> list[float]:
@@ -42,7 +41,7 @@ def main() -> None:
             print(f"| {name} | {sizes[0]:.1f} | {sizes[1]:.1f} |", flush=True)
             return sizes
 
-        check(ask(port, "GET", "/small").status == 200, "nginx does not answer")
+        assert ask(port, "GET", "/small").status == 200, "nginx does not answer"
         print("| Read | `expose`, MiB | `forward`, MiB |\n|---|---|---|")
         before = row("Nothing")
         with contextlib.closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
@@ -52,13 +51,13 @@ def main() -> None:
                 began, count = time.monotonic(), 0
                 while count < tenth:
                     read = response.readinto(buffer[: tenth - count])
-                    check(read, f"the body has ended early, with status {response.status}")
+                    assert read, f"the body has ended early, with status {response.status}"
                     count += read
                     time.sleep(max(0, began + count / (options.rate * 1e6) - time.monotonic()))
                 time.sleep(options.pause)
                 row(f"{part * tenth / 1e9:g} GB")
         growth = max(peak - start for peak, start in zip(row("Peak", "VmHWM"), before, strict=True))
-        check(growth <= GROWTH_MIB_MAX, f"a node has grown by {growth:.0f} MiB")
+        assert growth <= GROWTH_MIB_MAX, f"a node has grown by {growth:.0f} MiB"
 
 
 if __name__ == "__main__":

@@ -1,6 +1,6 @@
 """A Django site with production settings: the admin with its login, behind a proxy that terminates TLS.
 
-    python shop_site.py    creates the database in the current directory, with the user ada
+    python -m e2e.http.shop_site    creates the database in the current directory, with the user ada
 """
 
 import os

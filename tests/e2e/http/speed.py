@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures nginx with wrk: directly, through two haproxy processes in HTTP mode with mutual TLS 1.3, and through two nodes.
 
 Each binary is measured over the unencrypted Unix socket that nodes on one host use, and over QUIC. The routes take turns in each round.
@@ -10,11 +9,12 @@ The service has 100 routes, and haproxy none.
 import argparse
 import os
 import re
+from pathlib import Path
 
-from web import MIB, check, run, web
-
-# isort: split
-from routes import HEADING, Result, Route, Trial, Workload, compare, haproxy, nodes
+from e2e.http.web import MIB, Web
+from e2e.support.isolation import private_network
+from e2e.support.processes import run
+from e2e.tunnels.routes import HEADING, Result, Route, Trial, Workload, compare, haproxy, nodes
 
 ROUTES = [f"--route=r{number}=GET /api/r{number}/{{id}}" for number in range(98)] + ["--route=small=GET /small", "--route=large=GET /large"]
 
@@ -25,7 +25,7 @@ def wrk(path: str, connections: int) -> Workload:
         told = run("wrk", "--threads=1", f"--connections={connections}", f"--duration={trial.seconds}", "--timeout=30", f"http://127.0.0.1:{trial.port}{path}")
         count, rate = re.search(r"(\d+) requests in", told), re.search(r"Requests/sec: +([\d.]+)", told)
         assert count and rate
-        check(int(count[1]) and "Non-2xx" not in told and "Socket errors" not in told, f"requests failed: {told}")
+        assert int(count[1]) and "Non-2xx" not in told and "Socket errors" not in told, f"requests failed: {told}"
         return Result(float(rate[1]), (trial.cpu_seconds() - cpu) / int(count[1]))
 
     return Workload("nginx", measure)
@@ -39,13 +39,13 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=2, help="the duration of one measurement")
     options = parser.parse_args()
-    with web(options.binaries[0]) as here:
-        (here.files / "large").write_bytes(os.urandom(MIB))
-        servers = {"nginx": here.nginx()}
-        routes = [Route("direct", servers), haproxy(here, servers, "http")]
+    with private_network(), Web() as mesh:
+        (mesh.files / "large").write_bytes(os.urandom(MIB))
+        servers = {"nginx": mesh.nginx()}
+        routes = [Route("direct", servers), haproxy(mesh, servers, "http")]
         for number, binary in enumerate(options.binaries, 1):
-            here.qmesh = os.path.abspath(binary)
-            routes += [nodes(here, f"qmesh {number}", path, servers, "http", *ROUTES) for path in ("unix", "quic")]
+            mesh.qmesh = Path(binary).absolute()
+            routes += [nodes(mesh, f"qmesh {number}", path, servers, "http", *ROUTES) for path in ("unix", "quic")]
         print(HEADING)
         for name in options.only:
             compare(name, known[name], routes, options.rounds, options.seconds)

@@ -2,19 +2,18 @@
 
 import contextlib
 import json
-import subprocess
-import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from email.message import Message
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-sys.path += [str(Path(__file__).resolve().parents[1] / folder) for folder in ("tunnels", "console")]
-from programs import PATIENCE, Stage, accepts, check, free_port, run, stage, wait
-
-__all__ = ["PATIENCE", "accepts", "check", "free_port", "run", "wait"]
+from e2e.support.paths import QMESH
+from e2e.support.ports import accepts, free_port
+from e2e.support.processes import Process, Word, python
+from e2e.support.waiting import PATIENCE, wait
+from e2e.tunnels.forwarding import ForwardingMesh
 
 MIB = 1 << 20
 APP = ("node", str(Path(__file__).resolve().with_name("app.cjs")))
@@ -79,48 +78,37 @@ def ask(port: int, method: str, path: str, headers: Mapping[str, str] | None = N
         return Response(response.status, response.headers, response.read())
 
 
-class Web(Stage):
-    def __init__(self, qmesh: str, folder: str) -> None:
-        super().__init__(qmesh, folder)
+class Web(ForwardingMesh):
+    def __init__(self, qmesh: Word = QMESH) -> None:
+        super().__init__(qmesh)
         # Express and nginx serve this directory.
-        self.files = Path(folder, "files")
+        self.files = self.folder / "files"
         self.files.mkdir()
-        self.checks = self.failures = 0
-
-    def expect(self, holds: object, what: str) -> None:
-        """Like `check`, but the test fails only at its end."""
-        self.checks += 1
-        if not holds:
-            self.failures += 1
-            print(f"failed: {what[:1500]}", flush=True)
-
-    def server(self, name: str, port: int, *command: str) -> int:
-        self.start(f"{name}-{port}", *command)
-        wait(name, lambda: accepts(port))
-        return port
 
     def express(self, *options: str) -> int:
         port = free_port()
-        return self.server("express", port, *APP, str(port), *options)
+        self.server(f"express-{port}", port, *APP, str(port), *options)
+        return port
 
     def httpbin(self) -> int:
         port = free_port()
-        return self.server("gunicorn", port, sys.executable, "-m", "gunicorn", f"--bind=127.0.0.1:{port}", "--threads=4", "--no-control-socket", "httpbin:app")
+        self.server("gunicorn", port, *python("gunicorn"), f"--bind=127.0.0.1:{port}", "--threads=4", "--no-control-socket", "httpbin:app")
+        return port
 
     def nginx(self) -> int:
         port = free_port()
         Path(self.folder, "nginx.conf").write_text(NGINX.format(port=port, small="x" * 100))
-        return self.server("nginx", port, "nginx", "-p", self.folder, "-c", "nginx.conf", "-e", "stderr")
+        self.server("nginx", port, "nginx", "-p", self.folder, "-c", "nginx.conf", "-e", "stderr")
+        return port
 
-    def member(self, port: int, service: str, *options: str, scheme: str = "http") -> subprocess.Popen[bytes]:
+    def member(self, port: int, service: str, *options: str, scheme: str = "http") -> Process:
         """Exposes a server, and returns the process of its node."""
-        self.node("expose", f"{scheme}://127.0.0.1:{port}", "--as", service, "--name", f"{service}-{port}", *options)
-        return self.running[-1]
+        return self.node("expose", f"{scheme}://127.0.0.1:{port}", "--as", service, "--name", f"{service}-{port}", *options).process
 
     def ways(self, *services: str) -> list[Way]:
         """Opens a forwarded port, a proxy and a gateway, and waits until each leads to the services."""
         proxy, gateway = free_port(), free_port()
-        self.node("forward", "--http-proxy", str(proxy), "--name", "proxy")
+        self.node("forward", "--http-proxy", str(proxy), "--name", "proxy").read()
         published = [f"--gateway-http={service}{place}" for service in services for place in ("", f"={service}.mesh")]
         self.node("gateway", str(gateway), "--name", "gateway", "--without-proof", "anonymous", "--gateway-allow", "*", *published)
         ways = []
@@ -130,18 +118,6 @@ class Web(Stage):
         wait("the services", lambda: all(accepts(way.port) and way.ask("GET", "/").status == 200 for way in ways))
         return ways
 
-    def command(self, *words: str) -> list[str]:
-        return [self.qmesh, *words, "--data-dir", f"{self.folder}/mesh", "-o", "json"]
-
     def query(self, *words: str) -> Any:
         """The output of a command, whatever its exit code, or None."""
-        return json.loads(subprocess.run(self.command(*words), stdout=subprocess.PIPE, timeout=PATIENCE).stdout or "null")
-
-
-@contextlib.contextmanager
-def web(qmesh: str | None = None) -> Iterator[Web]:
-    with stage(Web, qmesh) as here:
-        yield here
-        check(not here.failures, f"{here.failures} of {here.checks} checks have failed")
-        if here.checks:
-            print(f"{here.checks} checks have passed")
+        return json.loads(self.attempt(*words, timeout=PATIENCE).stdout or "null")

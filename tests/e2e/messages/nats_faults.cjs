@@ -1,4 +1,4 @@
-// Runs the cases of nats_faults.py with the JavaScript client of NATS, and prints their outcomes.
+// Runs the cases of test_nats_faults.py with the JavaScript client of NATS, and prints their outcomes.
 // Reads the two ports and the subjects from standard input.
 
 const { Buffer } = require("node:buffer");

@@ -1,4 +1,4 @@
-// Plays a script of nats_clients.py with the JavaScript client of NATS, as `play` there does with the Python one.
+// Plays a script of test_nats_clients.py with the JavaScript client of NATS, as `play` there does with the Python one.
 // Reads the ports and the steps from standard input, and prints what was delivered.
 
 const { Buffer } = require("node:buffer");

@@ -1,53 +1,42 @@
-"""Shared helpers for the messaging tests: nodes with ports for external clients, and commands to them."""
+"""Nodes with ports for external clients, and commands to them."""
 
 import json
-import os
-import sys
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tunnels"))
-from ports import free_port
-from programs import PATIENCE, Stage, accepts, run, stage, wait
-
-__all__ = ["PATIENCE", "Mesh", "Node", "accepts", "agree", "free_port", "run", "seeds", "stage", "wait"]
+from e2e.support.mesh import Mesh
+from e2e.support.ports import free_port, port_of
+from e2e.support.processes import Process, run
 
 
 @dataclass
-class Node:
+class Broker:
     """A node's address for commands, and its ports by protocol."""
 
     address: str
     ports: dict[str, int]
+    process: Process
+    log: Path
 
 
-class Mesh(Stage):
-    """A stage that needs no PostgreSQL."""
-
-    def __init__(self, qmesh: str, folder: str) -> None:
-        self.qmesh, self.folder, self.running = os.path.abspath(qmesh), folder, []
-
-    def command(self, *words: str) -> list[str]:
-        return [self.qmesh, *words, "--data-dir", f"{self.folder}/mesh", "-o", "json"]
-
-    def serve(self, *words: str) -> Node:
+class BrokerMesh(Mesh):
+    def serve(self, *words: str) -> Broker:
         """Starts a node, and waits until its ports are open."""
-        said = self.node(*words)
-        output = self.running[-1].stdout
-        assert output
-        ports = [json.loads(output.readline()) for word in words if word in ("--nats", "--qight")]
-        return Node(said["addresses"][0], {port["protocol"]: int(port["address"].rsplit(":", 1)[1]) for port in ports})
+        node = self.node(*words)
+        announced = [node.read() for word in words if word in ("--nats", "--qight")]
+        ports = {port["protocol"]: port_of(port["address"]) for port in announced}
+        return Broker(node.address, ports, node.process, node.log)
 
-    def ask(self, node: Node, *words: str, stdin: bytes = b"") -> list[Any]:
-        """Runs a command, and returns the values that it prints."""
-        return [json.loads(line) for line in run(*self.command(*words, "--node", node.address), stdin=stdin).splitlines()]
+    def ask_at(self, node: Broker, *words: str, stdin: bytes = b"") -> list[Any]:
+        """Runs a command at a node, and returns the values that it prints."""
+        output = self.run(*words, "--node", node.address, stdin=stdin)
+        return [json.loads(line) for line in output.splitlines()]
 
     def reference(self, name: str, *command: str) -> int:
         """Starts a third-party server, whose command must end with its port flag. Returns the port."""
         port = free_port()
-        self.start(name, *command, str(port))
-        wait(name, lambda: accepts(port))
+        self.server(name, port, *command, str(port))
         return port
 
     def port_certificate(self) -> tuple[str, str]:
@@ -57,19 +46,3 @@ class Mesh(Stage):
         names = ["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]
         run("openssl", "req", "-x509", *kind, "-out", certificate, "-keyout", key, *names)
         return certificate, key
-
-    def file(self, name: str, text: str) -> str:
-        with open(f"{self.folder}/{name}", "w") as file:
-            file.write(text)
-            return file.name
-
-
-def seeds(default: int) -> range:
-    """Returns the seeds to run. The second argument is their count, and the third is the first seed."""
-    first = int(sys.argv[3]) if len(sys.argv) > 3 else 1
-    return range(first, first + (int(sys.argv[2]) if len(sys.argv) > 2 else default))
-
-
-def agree(what: str, found: object, expected: object) -> None:
-    if found != expected:
-        raise AssertionError(f"{what}:\n  found    {found!r:.2000}\n  expected {expected!r:.2000}")

@@ -1,32 +1,30 @@
 """Two mailbox nodes and a separate gateway, and HTTP calls to that gateway."""
 
 import json
-import subprocess
 import urllib.error
 import urllib.request
 from typing import Any
 
-from nodes import PATIENCE, Mesh, Node, accepts, free_port, wait
+from e2e.messages.nodes import Broker, BrokerMesh
+from e2e.support.ports import accepts, free_port
+from e2e.support.waiting import PATIENCE, wait
 
 TOKENS = {name: f"{name}-0123456789abcdef" for name in ("shop", "billing")}
 
 
-class Post(Mesh):
+class Post(BrokerMesh):
     def open(self, *flags: str) -> None:
         """Starts the nodes `a` and `b` with these flags, and the trusted gateway `front`."""
         self.flags = flags
         self.tokens = self.file("tokens", "".join(f"{name} {token}\n" for name, token in TOKENS.items()))
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.a, self.b = self.instance("a"), self.instance("b")
         self.url = self.gateway("front")
         # Once both instances are serving, there are no more handovers.
-        wait("two instances", lambda: [len(node["members"]) for node in self.ask(self.a, "mailbox", "list")[0]] == [2, 2])
+        wait("two instances", lambda: [len(node["members"]) for node in self.ask_at(self.a, "mailbox", "list")[0]] == [2, 2])
 
-    def instance(self, name: str) -> Node:
+    def instance(self, name: str) -> Broker:
         ports = ["--nats", "0", "--tokens", self.tokens]
-        node = self.serve("mailbox", "serve", "--name", name, "--trust-gateway", "node/front", *ports, *self.flags)
-        self.processes[name] = self.running[-1]
-        return node
+        return self.serve("mailbox", "serve", "--name", name, "--trust-gateway", "node/front", *ports, *self.flags)
 
     def gateway(self, name: str) -> str:
         port = free_port()
@@ -43,7 +41,7 @@ class Post(Mesh):
         return answer
 
     def peek(self, mailbox: str) -> list[Any]:
-        return self.ask(self.a, "mailbox", "peek", mailbox, "--as", "billing")
+        return self.ask_at(self.a, "mailbox", "peek", mailbox, "--as", "billing")
 
 
 def request(url: str, caller: str, path: str, arguments: object = None, **headers: str) -> urllib.request.Request:

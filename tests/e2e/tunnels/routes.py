@@ -8,7 +8,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from programs import Stage, accepts, free_port, run, wait
+from e2e.support.mesh import Mesh
+from e2e.support.ports import accepts, free_port, port_of
+from e2e.support.processes import run
+from e2e.support.waiting import wait
 
 HEADING = "| Workload | Route | Per second | Range | Of haproxy | Proxies' CPU time, µs |\n|---|---|---|---|---|---|"
 HAPROXY = """
@@ -60,10 +63,10 @@ class Workload:
     measure: Callable[[Trial], Result]
 
 
-def haproxy(here: Stage, servers: dict[str, int], mode: str) -> Route:
+def haproxy(mesh: Mesh, servers: dict[str, int], mode: str) -> Route:
     """Starts two processes. Each verifies the other's certificate."""
     key = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-    authority = f"{here.folder}/haproxy-ca.pem"
+    authority = f"{mesh.folder}/haproxy-ca.pem"
     run(*key, "-subj", "/CN=ca", "-out", authority, "-keyout", f"{authority}.key")
     near, between = ({name: free_port() for name in servers} for _ in range(2))
     sections = {
@@ -72,30 +75,32 @@ def haproxy(here: Stage, servers: dict[str, int], mode: str) -> Route:
     }
     proxies = []
     for (end, section), ports in zip(sections.items(), (between, near), strict=True):
-        pem, settings = f"{here.folder}/haproxy-{end}.pem", Path(f"{here.folder}/haproxy-{end}.cfg")
+        pem, settings = f"{mesh.folder}/haproxy-{end}.pem", Path(f"{mesh.folder}/haproxy-{end}.cfg")
         run(*key, "-subj", f"/CN={end}", "-out", pem, "-keyout", f"{pem}.key", "-CA", authority, "-CAkey", f"{authority}.key")
         tls = f"ssl crt {pem} ca-file {authority} verify required"
         listens = [section.format(name=name, near=near[name], between=between[name], server=port, tls=tls) for name, port in servers.items()]
         settings.write_text(HAPROXY.format(mode=mode) + "".join(listens))
-        proxies.append(here.start(f"haproxy-{end}", "haproxy", "-db", "-f", str(settings)).pid)
+        proxies.append(mesh.start(f"haproxy-{end}", "haproxy", "-db", "-f", str(settings)).pid)
         for port in ports.values():
             wait("haproxy", partial(accepts, port))
     return Route("haproxy", near, dict.fromkeys(servers, proxies))
 
 
-def nodes(here: Stage, label: str, path: str, servers: dict[str, int], scheme: str, *options: str) -> Route:
+def nodes(mesh: Mesh, label: str, path: str, servers: dict[str, int], scheme: str, *options: str) -> Route:
     """Starts a mesh of two nodes for each server, and waits until their session uses `path`."""
     route = Route(f"{label}, {path}")
     for name, port in servers.items():
-        mesh, proxies = f"mesh-{len(here.running)}", []
+        data_dir, proxies = mesh.folder / f"mesh-{len(mesh.running)}", []
         for command in (("expose", f"{scheme}://127.0.0.1:{port}", "--as", name, *options), ("forward", name)):
-            said = here.node(*command, "--name", command[0], mesh=mesh)
-            proxies.append(here.running[-1].pid)
+            node = mesh.node(*command, "--name", command[0], data_dir=data_dir)
+            proxies.append(node.process.pid)
+            if command[0] == "forward":
+                route.ports[name] = port_of(node.read()["address"])
             if path == "quic":
                 # A node on another host does not find this file either.
-                os.unlink(f"{here.folder}/{mesh}/nodes/{command[0]}/socket")
-        wait(f"a session on the path {path}", partial(uses_path, Path(f"{here.folder}/qmesh-{len(here.running) - 1}.log"), path))
-        route.ports[name], route.proxies[name] = int(said["address"].rsplit(":", 1)[1]), proxies
+                os.unlink(data_dir / "nodes" / command[0] / "socket")
+        wait(f"a session on the path {path}", partial(uses_path, node.log, path))
+        route.proxies[name] = proxies
     return route
 
 

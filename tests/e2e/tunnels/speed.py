@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Compares tunnels with a direct connection, and with two haproxy processes that use mutual TLS 1.3 between them.
 
 Each binary is measured on two paths: the unencrypted Unix socket that nodes on one host use, and QUIC, which nodes on different hosts use.
@@ -6,7 +5,6 @@ The routes take turns in each round. The result is the median rate, its range, a
 """
 
 import argparse
-import os
 import queue
 import re
 import socket
@@ -14,9 +12,13 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 
-from programs import PATIENCE, Stage, check, pgbench, run, stage, wait
-from routes import HEADING, Result, Route, Trial, Workload, compare, haproxy, nodes
+from e2e.support.mesh import Mesh
+from e2e.support.processes import run
+from e2e.support.waiting import PATIENCE, wait
+from e2e.tunnels.databases import pgbench, start_postgres, start_redis
+from e2e.tunnels.routes import HEADING, Result, Route, Trial, Workload, compare, haproxy, nodes
 
 MIB = 1 << 20
 
@@ -50,7 +52,7 @@ class Source:
             while read := client.recv_into(buffer):
                 count += read
         elapsed, sent = time.monotonic() - began, self.sent.get(timeout=PATIENCE)
-        check(count == sent, f"{count} bytes arrived instead of {sent}")
+        assert count == sent, f"{count} bytes arrived instead of {sent}"
         return Result(count / MIB / elapsed, (trial.cpu_seconds() - cpu) / (count / MIB))
 
 
@@ -79,7 +81,7 @@ def redis(command: str, clients: int, value_bytes: int) -> Workload:
                 before, cpu = info(), trial.cpu_seconds()
                 time.sleep(trial.seconds)
                 after, cpu = info(), trial.cpu_seconds() - cpu
-                check(benchmark.poll() is None, "redis-benchmark has failed")
+                assert benchmark.poll() is None, "redis-benchmark has failed"
             finally:
                 benchmark.kill()
         commands, microseconds = (after[name] - before[name] for name in ("total_commands_processed", "server_time_usec"))
@@ -110,13 +112,17 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=1, help="the duration of one measurement")
     options = parser.parse_args()
-    with stage(Stage, options.binaries[0]) as here:
-        starts: dict[str, Callable[[], int]] = {"postgres": lambda: here.database("postgres"), "redis": here.redis, "bulk": lambda: source.port}
+    with Mesh() as mesh:
+        starts: dict[str, Callable[[], int]] = {
+            "postgres": lambda: start_postgres(mesh, "postgres"),
+            "redis": lambda: start_redis(mesh),
+            "bulk": lambda: source.port,
+        }
         servers = {name: start() for name, start in starts.items() if any(known[one].server == name for one in options.only)}
-        routes = [Route("direct", servers), haproxy(here, servers, "tcp")]
+        routes = [Route("direct", servers), haproxy(mesh, servers, "tcp")]
         for number, binary in enumerate(options.binaries, 1):
-            here.qmesh = os.path.abspath(binary)
-            routes += [nodes(here, f"qmesh {number}", path, servers, "tcp") for path in ("unix", "quic")]
+            mesh.qmesh = Path(binary).absolute()
+            routes += [nodes(mesh, f"qmesh {number}", path, servers, "tcp") for path in ("unix", "quic")]
         print(HEADING)
         for name in options.only:
             compare(name, known[name], routes, options.rounds, options.seconds)

@@ -1,4 +1,4 @@
-//! A trace travels in the headers of messages. `tests/e2e/messages/languages.py` checks the exported spans.
+//! A trace travels in the headers of messages. `tests/e2e/messages/test_languages.py` checks the exported spans.
 
 use qmesh::{
     ControlClient,

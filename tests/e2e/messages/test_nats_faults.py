@@ -1,9 +1,6 @@
-#!/usr/bin/env python3
 """A NATS client survives the same faults with two qmesh nodes as with a real nats-server.
 
-    nats_faults.py QMESH
-
-Has the same requirements as nats_clients.py. Each case runs with the Python and JavaScript clients against both servers. The qmesh-only
+Has the same requirements as test_nats_clients.py. Each case runs with the Python and JavaScript clients against both servers. The qmesh-only
 features are tested alongside: backpressure from subscribers, expiring credentials, and per-caller connection limits.
 """
 
@@ -16,17 +13,19 @@ import socket
 import ssl
 import time
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import jwt
+import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from nats.aio.client import Client
 from nats.aio.msg import Msg
-from nats_clients import TOKEN, confirm
-from nodes import PATIENCE, Mesh, Node, agree, run, stage, wait
+
+from e2e.messages.nats_client import TOKEN, confirm
+from e2e.messages.nodes import Broker, BrokerMesh
+from e2e.support.processes import run
+from e2e.support.waiting import PATIENCE, wait
 
 ODD = ["orders.", "a.*", "a.>", "a..b", "a." * 1000 + "a"]
 LONG = ["a" * 302, ".".join("b" * 40), "c" * 3000]
@@ -41,6 +40,12 @@ EXPECTED = {
     "slow_consumer": "reconnected",
     "info": ["127.0.0.1", True],
 }
+
+
+@pytest.fixture(scope="module", autouse=True)
+def many_open_files() -> None:
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
 
 
 async def connect(port: int, errors: list[str] | None = None) -> Client:
@@ -149,7 +154,7 @@ async def in_python(ports: list[int]) -> Any:
     for name, case in cases.items():
         clients = [await connect(port) for port in ports]
         outcomes[name] = await case(*clients)
-        agree(f"{name}: connections that were cut", [client.stats["reconnects"] for client in clients], [0, 0])
+        assert [client.stats["reconnects"] for client in clients] == [0, 0], f"{name}: connections that were cut"
         for client in clients:
             await client.close()
     return outcomes
@@ -167,22 +172,20 @@ def check_refused_commands(port: int) -> None:
         client.sendall(b"\r\n".join([b'CONNECT {"verbose":false,"headers":true}', *commands, b"PING", b""]))
         lines.readline()
         while (line := lines.readline()) != b"PONG\r\n":
-            agree("an error that clients survive", line[:27], b"-ERR 'Permissions Violation")
+            assert line[:27] == b"-ERR 'Permissions Violation", "an error that clients survive"
 
 
-def check_cases() -> None:
-    with stage(Mesh) as here:
-        nodes = [here.serve("topic", "serve", "--name", name, "--nats", "0", "--without-proof", "anonymous") for name in ("one", "two")]
-        wait("the nodes know each other", lambda: all(len(here.ask(node, "topic", "list")[0]) == 2 for node in nodes))
-        real = here.reference("nats-server", "nats-server", "--addr", "127.0.0.1", "--port")
-        for server, ports in {"nats-server": [real, real], "qmesh": [node.ports["nats"] for node in nodes]}.items():
-            agree(f"{server} with Python", asyncio.run(in_python(ports)), EXPECTED)
-            agree(f"{server} with JavaScript", in_javascript(ports), EXPECTED)
-            check_refused_commands(ports[0])
-    print("clients survive what they survive at nats-server, and queue groups lose nothing")
+def test_cases(mesh: BrokerMesh) -> None:
+    nodes = [mesh.serve("topic", "serve", "--name", name, "--nats", "0", "--without-proof", "anonymous") for name in ("one", "two")]
+    wait("the nodes know each other", lambda: all(len(mesh.ask_at(node, "topic", "list")[0]) == 2 for node in nodes))
+    real = mesh.reference("nats-server", "nats-server", "--addr", "127.0.0.1", "--port")
+    for server, ports in {"nats-server": [real, real], "qmesh": [node.ports["nats"] for node in nodes]}.items():
+        assert asyncio.run(in_python(ports)) == EXPECTED, f"{server} with Python"
+        assert in_javascript(ports) == EXPECTED, f"{server} with JavaScript"
+        check_refused_commands(ports[0])
 
 
-async def flood(node: Node) -> list[str]:
+async def flood(node: Broker) -> list[str]:
     errors: list[str] = []
     client = await connect(node.ports["nats"], errors)
     await client.subscribe("alive", cb=answer)
@@ -193,27 +196,25 @@ async def flood(node: Node) -> list[str]:
     return errors
 
 
-def check_full_mailbox() -> None:
-    with stage(Mesh) as here:
-        node = here.serve("mailbox", "serve", "--name", "post", "--messages-max", "20", "--nats", "0", "--without-proof", "anonymous")
-        here.ask(node, "mailbox", "set", "cli/audit", "--topic", "orders.>")
-        errors = asyncio.run(flood(node))
-        agree("the errors name the mailbox", {"mailbox cli/audit on post" in error for error in errors}, {True})
-        log = Path(here.folder, "qmesh-0.log").read_text().splitlines()
-        for warning in ("publishing fails", "a full mailbox"):
-            agree(warning, ["cli/audit" in line for line in log if warning in line], [True])
-    print("a full mailbox is named, and ends no publisher")
+def test_full_mailbox(mesh: BrokerMesh) -> None:
+    node = mesh.serve("mailbox", "serve", "--name", "post", "--messages-max", "20", "--nats", "0", "--without-proof", "anonymous")
+    mesh.ask_at(node, "mailbox", "set", "cli/audit", "--topic", "orders.>")
+    errors = asyncio.run(flood(node))
+    assert {"mailbox cli/audit on post" in error for error in errors} == {True}, "the errors name the mailbox"
+    log = node.log.read_text().splitlines()
+    for warning in ("publishing fails", "a full mailbox"):
+        assert ["cli/audit" in line for line in log if warning in line] == [True], warning
 
 
-def check_callers() -> None:
-    with stage(Mesh) as here, contextlib.ExitStack() as sockets:
-        key, (certificate, own_key) = rsa.generate_private_key(65537, 2048), here.port_certificate()
-        keys = here.file("keys.json", json.dumps({"keys": [jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)]}))
-        callers = ["--jwt-keys", keys, "--jwt-issuer", "login", "--jwt-audience", "mesh", "--tokens", here.file("tokens", f"billing {TOKEN}\n")]
-        plain = here.serve("topic", "serve", "--nats", "0", "--without-proof", "anonymous", *callers)
-        secure = here.serve("topic", "serve", "--nats", "0", "--without-proof", "anonymous", "--nats-cert", certificate, "--nats-key", own_key)
+def test_callers(mesh: BrokerMesh) -> None:
+    with contextlib.ExitStack() as sockets:
+        key, (certificate, own_key) = rsa.generate_private_key(65537, 2048), mesh.port_certificate()
+        keys = mesh.file("keys.json", json.dumps({"keys": [jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)]}))
+        callers = ["--jwt-keys", keys, "--jwt-issuer", "login", "--jwt-audience", "mesh", "--tokens", mesh.file("tokens", f"billing {TOKEN}\n")]
+        plain = mesh.serve("topic", "serve", "--nats", "0", "--without-proof", "anonymous", *callers)
+        secure = mesh.serve("topic", "serve", "--nats", "0", "--without-proof", "anonymous", "--nats-cert", certificate, "--nats-key", own_key)
 
-        def dial(node: Node) -> socket.socket:
+        def dial(node: Broker) -> socket.socket:
             client = sockets.enter_context(socket.create_connection(("127.0.0.1", node.ports["nats"]), PATIENCE))
             with client.makefile("rb") as greeting:
                 greeting.readline()
@@ -225,30 +226,17 @@ def check_callers() -> None:
 
         expiring = dial(plain)
         token = jwt.encode({"sub": "ada", "iss": "login", "aud": "mesh", "exp": int(time.time()) + 4}, key, "RS256")
-        agree("a token in time", greet(expiring, token), b"PONG\r\n")
+        assert greet(expiring, token) == b"PONG\r\n", "a token in time"
 
-        run(*here.command("ca", "issue", "ops", "--client", "--out", f"{here.folder}/ops"))
+        mesh.run("ca", "issue", "ops", "--client", "--out", f"{mesh.folder}/ops")
         tls = ssl.create_default_context(cafile=certificate)
-        tls.load_cert_chain(f"{here.folder}/ops/ops.pem", f"{here.folder}/ops/ops.key.pem")
+        tls.load_cert_chain(f"{mesh.folder}/ops/ops.pem", f"{mesh.folder}/ops/ops.key.pem")
         idle, mute = (sockets.enter_context(tls.wrap_socket(dial(secure), server_hostname="127.0.0.1")) for _ in range(2))
-        agree("a certificate", greet(idle), b"PONG\r\n")
-        run(*here.command("ca", "revoke", "ops", "--client"))
+        assert greet(idle) == b"PONG\r\n", "a certificate"
+        mesh.run("ca", "revoke", "ops", "--client")
         for client, error in [(idle, "Authorization Violation"), (mute, "Authorization Violation"), (expiring, "User Authentication Expired")]:
-            agree("the end of an idle client", (client.recv(100), client.recv(100)), (f"-ERR '{error}'\r\n".encode(), b""))
+            assert (client.recv(100), client.recv(100)) == (f"-ERR '{error}'\r\n".encode(), b""), "the end of an idle client"
 
         greetings = [greet(dial(plain)) for _ in range(1025)]
-        agree("the share of one caller", greetings, [b"PONG\r\n"] * 1024 + [b"-ERR 'maximum connections exceeded'\r\n"])
-        agree("another caller", greet(dial(plain), TOKEN), b"PONG\r\n")
-    print("a lapsed proof ends an idle connection, and one caller leaves room for others")
-
-
-def main() -> None:
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-    with ThreadPoolExecutor() as pool:
-        for running in [pool.submit(check) for check in (check_cases, check_full_mailbox, check_callers)]:
-            running.result()
-
-
-if __name__ == "__main__":
-    main()
+        assert greetings == [b"PONG\r\n"] * 1024 + [b"-ERR 'maximum connections exceeded'\r\n"], "the share of one caller"
+        assert greet(dial(plain), TOKEN) == b"PONG\r\n", "another caller"

@@ -1,16 +1,12 @@
-#!/usr/bin/env python3
 """A mailbox delivers the same messages as an SQS queue, and dead-letters the same messages.
 
-    sqs_model.py QMESH [SEEDS [FIRST]]
-
-QMESH is the binary, and FIRST is the first seed. The Python package moto serves SQS on the loopback interface, and boto3 calls it.
+The Python package moto serves SQS on the loopback interface, and boto3 calls it.
 
 Each seed is a random script of the operations that both support: send, delay, fetch, ack, fail, dead letters and purge. SQS does not
 guarantee order, so a fetch takes all messages that are ready. A receiver may hold a message across many steps.
 """
 
 import json
-import os
 import random
 import sys
 from collections import Counter
@@ -18,11 +14,14 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import boto3
+import pytest
 from botocore.config import Config
-from nodes import Mesh, Node, agree, seeds, stage
+
+from e2e.messages.nodes import Broker, BrokerMesh
 
 ATTEMPTS = 3
 STEPS = 40
+SEEDS = 3
 # Longer than any script takes, so no lease expires and no delayed message becomes ready.
 LONG_SECONDS = 900
 
@@ -91,14 +90,14 @@ class Queue:
 class Mailbox:
     """A mailbox used through the CLI. `qmesh mailbox fetch` releases its own leases, so fetches use plain calls instead."""
 
-    def __init__(self, here: Mesh, node: Node, name: str) -> None:
-        self.here, self.node, self.name = here, node, f"cli/{name}"
+    def __init__(self, mesh: BrokerMesh, node: Broker, name: str) -> None:
+        self.mesh, self.node, self.name = mesh, node, f"cli/{name}"
 
     def call(self, method: str, **arguments: object) -> list[Any]:
-        return self.here.ask(self.node, "call", f"mailbox.Mailbox/{method}", json.dumps(arguments))
+        return self.mesh.ask_at(self.node, "call", f"mailbox.Mailbox/{method}", json.dumps(arguments))
 
     def send(self, text: str, delay_seconds: int) -> None:
-        self.here.ask(self.node, "mailbox", "send", self.name, text, "--delay", f"{delay_seconds}s")
+        self.mesh.ask_at(self.node, "mailbox", "send", self.name, text, "--delay", f"{delay_seconds}s")
 
     def fetch(self) -> list[tuple[str, Delivery]]:
         request = {"mailbox": self.name, "prefetch": STEPS, "lease_ms": LONG_SECONDS * 1000}
@@ -108,16 +107,16 @@ class Mailbox:
 
     def settle(self, deliveries: list[Delivery], acks: list[bool]) -> None:
         settlements = [{"lease": one.lease, "ending": "ack" if is_ack else {"fail": "by the script"}} for one, is_ack in zip(deliveries, acks, strict=True)]
-        agree("the leases are valid", self.call("settle", mailbox=self.name, settlements=settlements), [[True] * len(acks)])
+        assert self.call("settle", mailbox=self.name, settlements=settlements) == [[True] * len(acks)], "the leases are valid"
 
     def purge(self) -> None:
-        self.here.ask(self.node, "mailbox", "purge", self.name)
+        self.mesh.ask_at(self.node, "mailbox", "purge", self.name)
 
     def dead(self) -> list[str]:
-        return [shown["payload"]["text"] for shown in self.here.ask(self.node, "mailbox", "dead", self.name)]
+        return [shown["payload"]["text"] for shown in self.mesh.ask_at(self.node, "mailbox", "dead", self.name)]
 
     def left(self) -> int:
-        return len(self.here.ask(self.node, "mailbox", "peek", self.name))
+        return len(self.mesh.ask_at(self.node, "mailbox", "peek", self.name))
 
 
 def play(seed: int, queue: Queue | Mailbox) -> Outcome:
@@ -160,20 +159,16 @@ def play(seed: int, queue: Queue | Mailbox) -> Outcome:
     return outcome
 
 
-def main() -> None:
-    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+def test_a_mailbox_agrees_with_sqs(mesh: BrokerMesh, seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    mesh.environment["AWS_EC2_METADATA_DISABLED"] = "true"
     seen: Counter[str] = Counter()
-    with stage(Mesh) as here:
-        node = here.serve("mailbox", "serve", "--attempts", str(ATTEMPTS), "--first-pause", "0s")
-        port = here.reference("moto", sys.executable, "-m", "moto.server", "--host", "127.0.0.1", "--port")
-        for seed in seeds(3):
-            expected, found = play(seed, Queue(port, f"seed-{seed}")), play(seed, Mailbox(here, node, f"seed-{seed}"))
-            for part in ("fetches", "acknowledged", "dead", "left"):
-                agree(f"seed {seed}: {part}", getattr(found, part), getattr(expected, part))
-            seen.update(deliveries=sum(map(len, found.fetches)), acknowledged=len(found.acknowledged), dead=len(found.dead), delayed=found.left)
-    agree(f"the scripts have acknowledged messages and dead ones: {seen}", seen["acknowledged"] > 0 and seen["dead"] > 0, True)
+    node = mesh.serve("mailbox", "serve", "--attempts", str(ATTEMPTS), "--first-pause", "0s")
+    port = mesh.reference("moto", sys.executable, "-m", "moto.server", "--host", "127.0.0.1", "--port")
+    for seed in seeds:
+        expected, found = play(seed, Queue(port, f"seed-{seed}")), play(seed, Mailbox(mesh, node, f"seed-{seed}"))
+        for part in ("fetches", "acknowledged", "dead", "left"):
+            assert getattr(found, part) == getattr(expected, part), f"seed {seed}: {part}"
+        seen.update(deliveries=sum(map(len, found.fetches)), acknowledged=len(found.acknowledged), dead=len(found.dead), delayed=found.left)
+    assert seen["acknowledged"] > 0 and seen["dead"] > 0, f"the scripts have acknowledged messages and dead ones: {seen}"
     print("a mailbox and SQS agree:", dict(seen))
-
-
-if __name__ == "__main__":
-    main()

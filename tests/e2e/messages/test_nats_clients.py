@@ -1,12 +1,9 @@
-#!/usr/bin/env python3
 """Public NATS clients get the same results from two qmesh nodes as from a real nats-server.
 
-    nats_clients.py QMESH [SEEDS [FIRST]]
-
-QMESH is the binary, and FIRST is the first seed. It needs `nats-server`, `openssl`, the Python packages nats-py and PyJWT, and
+It needs `nats-server`, `openssl`, the Python packages nats-py and PyJWT, and
 `node` with the packages of package.json in NODE_PATH.
 
-Each seed is a random script, which the Python and JavaScript clients run against both. The qmesh-only features are tested first: service
+Each seed is a random script, which the Python and JavaScript clients run against both. The qmesh-only features are tested too: service
 calls, and client names from tokens and certificates.
 """
 
@@ -23,18 +20,23 @@ from functools import partial
 from typing import Any
 
 import jwt
+import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from nats.aio.client import Client
 from nats.aio.msg import Msg
 from nats.aio.subscription import Subscription
 from nats.errors import Error, NoRespondersError
-from nodes import PATIENCE, Mesh, Node, agree, run, seeds, stage, wait
+
+from e2e.messages.nats_client import TOKEN, confirm
+from e2e.messages.nodes import Broker, BrokerMesh
+from e2e.support.processes import run
+from e2e.support.waiting import PATIENCE, wait
 
 STEPS = 150
+SEEDS = 3
 CLIENTS = 4
 # The client that opts out of receiving its own messages.
 DEAF = 2
-TOKEN = "5f1c0e7a9b3d4e2f8a6c"
 
 Step = dict[str, Any]
 
@@ -74,13 +76,6 @@ async def connect(port: int, **options: Any) -> Client:
     client = Client()
     await client.connect(f"nats://127.0.0.1:{port}", allow_reconnect=False, connect_timeout=PATIENCE, error_cb=ignore, **options)
     return client
-
-
-async def confirm(client: Client) -> None:
-    """Returns when the server has handled all commands of the client."""
-    # The client writes a ping at once, ahead of the commands that it has buffered.
-    await client.flush(PATIENCE)
-    await client.flush(PATIENCE)
 
 
 async def play(ports: list[int], steps: list[Step]) -> Any:
@@ -133,7 +128,7 @@ async def play(ports: list[int], steps: list[Step]) -> Any:
     # This also counts what the client itself drops: messages beyond a subscription's maximum.
     arrived = sum(client.stats["in_msgs"] for client in clients)
     for client in clients:
-        agree("the last error of a client", client.last_error, None)
+        assert client.last_error is None, "the last error of a client"
         await client.close()
     return {"delivered": delivered, "answers": answers, "arrived": arrived}
 
@@ -147,23 +142,23 @@ def play_in_javascript(ports: list[int], steps: list[Step]) -> Any:
     return json.loads(run("node", player, stdin=json.dumps({"ports": ports, "steps": steps, "deaf": DEAF, "patience": PATIENCE}).encode()))
 
 
-def check_scripts(here: Mesh, nodes: list[Node]) -> None:
-    real = here.reference("nats-server", "nats-server", "--addr", "127.0.0.1", "--port")
+def test_scripts(mesh: BrokerMesh, nodes: list[Broker], seeds: range) -> None:
+    real = mesh.reference("nats-server", "nats-server", "--addr", "127.0.0.1", "--port")
     ours = [nodes[number % len(nodes)].ports["nats"] for number in range(CLIENTS)]
     seen: Counter[str] = Counter()
-    for seed in seeds(3):
+    for seed in seeds:
         for player in (play_in_python, play_in_javascript):
             what = f"seed {seed}, {player.__name__}"
             expected, found = player([real] * CLIENTS, script(seed)), player(ours, script(seed))
             for name in sorted({*found["delivered"], *expected["delivered"]}):
-                agree(f"{what}: deliveries to {name}", found["delivered"].get(name), expected["delivered"].get(name))
-            agree(f"{what}: answers", found["answers"], expected["answers"])
-            agree(f"{what}: messages that arrived", found["arrived"], expected["arrived"])
+                assert found["delivered"].get(name) == expected["delivered"].get(name), f"{what}: deliveries to {name}"
+            assert found["answers"] == expected["answers"], f"{what}: answers"
+            assert found["arrived"] == expected["arrived"], f"{what}: messages that arrived"
             for name, messages in found["delivered"].items():
                 seen["plain" if name.startswith("plain") else "in groups"] += len(messages)
                 seen["with headers"] += sum(bool(headers) for _, _, headers in messages)
             seen.update("no responders" if answer is None else "answers" for answer in found["answers"])
-    agree("what the scripts have tested", sorted(+seen), ["answers", "in groups", "no responders", "plain", "with headers"])
+    assert sorted(+seen) == ["answers", "in groups", "no responders", "plain", "with headers"], "what the scripts have tested"
     print("deliveries agree:", dict(seen))
 
 
@@ -173,32 +168,32 @@ async def call(client: Client, method: str, arguments: bytes = b"") -> tuple[str
     return (answer.headers or {}).get("Nats-Service-Error-Code"), json.loads(answer.data)
 
 
-async def check_calls(node: Node) -> None:
+async def check_calls(node: Broker) -> None:
     client = await connect(node.ports["nats"])
-    agree("a call", await call(client, "say", b'{"text":"hello"}'), (None, "hello"))
+    assert await call(client, "say", b'{"text":"hello"}') == (None, "hello"), "a call"
     code, error = await call(client, "fail", b'{"reason":"no pears"}')
-    agree("the service's own error", (code, "no pears" in json.dumps(error)), ("422", True))
+    assert (code, "no pears" in json.dumps(error)) == ("422", True), "the service's own error"
     for method, arguments, code in [("say", b"hello", "400"), ("say", b'{"text":7}', "400"), ("sing", b"{}", "404")]:
-        agree(f"{method} with {arguments!r}", (await call(client, method, arguments))[0], code)
+        assert (await call(client, method, arguments))[0] == code, f"{method} with {arguments!r}"
     await client.close()
 
 
-async def check_rules(here: Mesh) -> None:
+async def check_rules(mesh: BrokerMesh) -> None:
     """The service's node has no rules, but the listener's node does."""
     rules = '[[allow]]\ncallers = ["client/anonymous"]\ncalls = ["topics.Topics/subscribe", "echo.Echo/say"]\n'
     rules += '[[allow]]\ncallers = ["node/*", "client/cli"]\ncalls = ["*"]\n'
-    node = here.serve("topic", "serve", "--name", "strict", "--nats", "0", "--without-proof", "anonymous", "--authorize", here.file("rules.toml", rules))
-    wait("the node knows the service", lambda: "echo.Echo" in json.dumps(here.ask(node, "services")))
+    node = mesh.serve("topic", "serve", "--name", "strict", "--nats", "0", "--without-proof", "anonymous", "--authorize", mesh.file("rules.toml", rules))
+    wait("the node knows the service", lambda: "echo.Echo" in json.dumps(mesh.ask_at(node, "services")))
     client = await connect(node.ports["nats"])
-    agree("a call that the rules allow", await call(client, "say", b'{"text":"hello"}'), (None, "hello"))
-    agree("another call", (await call(client, "fail", b'{"reason":""}'))[0], "403")
-    agree("a capitalized method", await call(client, "Say", b'{"text":"hello"}'), (None, "hello"))
+    assert await call(client, "say", b'{"text":"hello"}') == (None, "hello"), "a call that the rules allow"
+    assert (await call(client, "fail", b'{"reason":""}'))[0] == "403", "another call"
+    assert await call(client, "Say", b'{"text":"hello"}') == (None, "hello"), "a capitalized method"
     denial = json.dumps((await call(client, "Fail", b'{"reason":""}'))[1])
-    agree(f"{denial} names a valid rule", "client/anonymous call echo.Echo/fail" in denial, True)
+    assert "client/anonymous call echo.Echo/fail" in denial, f"{denial} names a valid rule"
     await client.close()
 
 
-async def check_used_up(nodes: list[Node]) -> None:
+async def check_used_up(nodes: list[Broker]) -> None:
     """Until a node learns that a subscription reached its limit, it sends it messages that another group member should get."""
     asker, taker = [await connect(node.ports["nats"]) for node in nodes]
     began, rounds = time.monotonic(), 10
@@ -213,12 +208,12 @@ async def check_used_up(nodes: list[Node]) -> None:
                 with contextlib.suppress(TimeoutError):
                     await asker.request("once", timeout=0.05)
     # A listener that noticed this only in its once-per-second check would take twice as long.
-    agree("the other node soon knows that a subscription is used up", time.monotonic() - began < rounds / 2, True)
+    assert time.monotonic() - began < rounds / 2, "the other node soon knows that a subscription is used up"
     await asker.close()
     await taker.close()
 
 
-async def name_of(here: Mesh, node: Node, **options: Any) -> str:
+async def name_of(mesh: BrokerMesh, node: Broker, **options: Any) -> str:
     """Returns the name under which the node lists this client's subscription, or the reason why the client was rejected."""
     try:
         client = await connect(node.ports["nats"], **options)
@@ -227,69 +222,80 @@ async def name_of(here: Mesh, node: Node, **options: Any) -> str:
     subject = client.new_inbox()
     await client.subscribe(subject)
     await confirm(client)
-    [reports] = here.ask(node, "topic", "list")
+    [reports] = mesh.ask_at(node, "topic", "list")
     await client.close()
     return ", ".join(row["owner"] for report in reports for row in report["subscribers"] if row["filter"] == subject)
 
 
-async def check_tokens(here: Mesh) -> None:
+async def check_tokens(mesh: BrokerMesh) -> None:
     key, other = (rsa.generate_private_key(65537, 2048) for _ in range(2))
-    keys = here.file("keys.json", json.dumps({"keys": [jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)]}))
+    keys = mesh.file("keys.json", json.dumps({"keys": [jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True)]}))
     by_jwt = ["--jwt-keys", keys, "--jwt-issuer", "login", "--jwt-audience", "mesh"]
-    node = here.serve("topic", "serve", "--nats", "0", "--tokens", here.file("tokens", f"billing {TOKEN}\n"), *by_jwt)
+    node = mesh.serve("topic", "serve", "--nats", "0", "--tokens", mesh.file("tokens", f"billing {TOKEN}\n"), *by_jwt)
 
     def signed(by: rsa.RSAPrivateKey = key, **claims: object) -> str:
         return jwt.encode({"sub": "ada", "iss": "login", "aud": "mesh", "exp": int(time.time()) + 600, **claims}, by, "RS256")
 
-    agree("a token", await name_of(here, node, token=TOKEN), "client/billing")
-    agree("a token as the password", await name_of(here, node, user="whoever", password=TOKEN), "client/billing")
-    agree("a JWT", await name_of(here, node, token=signed()), "client/ada")
+    assert await name_of(mesh, node, token=TOKEN) == "client/billing", "a token"
+    assert await name_of(mesh, node, user="whoever", password=TOKEN) == "client/billing", "a token as the password"
+    assert await name_of(mesh, node, token=signed()) == "client/ada", "a JWT"
     wrong = {"no token": None, "a wrong token": TOKEN[::-1], "another key": signed(other), "an old JWT": signed(exp=1), "another audience": signed(aud="x")}
     for what, token in wrong.items():
-        agree(what, await name_of(here, node, token=token), "nats: 'Authorization Violation'")
+        assert await name_of(mesh, node, token=token) == "nats: 'Authorization Violation'", what
 
 
-async def check_tls(here: Mesh) -> None:
-    certificate, key = here.port_certificate()
-    tokens = ["--tokens", here.file("tokens", f"billing {TOKEN}\n")]
-    node = here.serve("topic", "serve", "--nats", "0", "--nats-cert", certificate, "--nats-key", key, *tokens)
+async def check_tls(mesh: BrokerMesh) -> None:
+    certificate, key = mesh.port_certificate()
+    tokens = ["--tokens", mesh.file("tokens", f"billing {TOKEN}\n")]
+    node = mesh.serve("topic", "serve", "--nats", "0", "--nats-cert", certificate, "--nats-key", key, *tokens)
     tls = ssl.create_default_context(cafile=certificate)
-    agree("a token inside of TLS", await name_of(here, node, tls=tls, token=TOKEN), "client/billing")
-    agree("TLS alone", await name_of(here, node, tls=tls), "nats: 'Authorization Violation'")
-    run(*here.command("ca", "issue", "ops", "--client", "--out", f"{here.folder}/ops"))
-    tls.load_cert_chain(f"{here.folder}/ops/ops.pem", f"{here.folder}/ops/ops.key.pem")
-    agree("a certificate of the mesh", await name_of(here, node, tls=tls), "client/ops")
+    assert await name_of(mesh, node, tls=tls, token=TOKEN) == "client/billing", "a token inside of TLS"
+    assert await name_of(mesh, node, tls=tls) == "nats: 'Authorization Violation'", "TLS alone"
+    mesh.run("ca", "issue", "ops", "--client", "--out", f"{mesh.folder}/ops")
+    tls.load_cert_chain(f"{mesh.folder}/ops/ops.pem", f"{mesh.folder}/ops/ops.key.pem")
+    assert await name_of(mesh, node, tls=tls) == "client/ops", "a certificate of the mesh"
 
     reader, writer = await asyncio.open_connection("127.0.0.1", node.ports["nats"])
     writer.write(f'CONNECT {{"auth_token":"{TOKEN}"}}\r\nPING\r\n'.encode())
     writer.write_eof()
     said = await asyncio.wait_for(reader.read(), PATIENCE)
     writer.close()
-    agree("plain text at a port with TLS", (b'"tls_required":true' in said, b"PONG" in said), (True, False))
+    assert (b'"tls_required":true' in said, b"PONG" in said) == (True, False), "plain text at a port with TLS"
 
-    ended = subprocess.run(here.command("topic", "serve", "--nats", "0.0.0.0:0", *tokens), capture_output=True, text=True, timeout=PATIENCE)
-    agree("a port for other hosts without TLS", (ended.returncode, "without TLS" in ended.stdout + ended.stderr), (2, True))
-
-
-def main() -> None:
-    with stage(Mesh) as here:
-        asyncio.run(check_tokens(here))
-        asyncio.run(check_tls(here))
-        print("tokens and certificates give names")
-    with stage(Mesh) as here:
-        here.serve("serve", "echo.Echo")
-        nodes = [here.serve("topic", "serve", "--name", name, "--nats", "0", "--without-proof", "anonymous") for name in ("one", "two")]
-
-        def knows_all(node: Node) -> bool:
-            return len(here.ask(node, "nodes")[0]) == 3 and len(here.ask(node, "topic", "list")[0]) == 2
-
-        wait("the nodes know each other", lambda: all(map(knows_all, nodes)))
-        asyncio.run(check_calls(nodes[0]))
-        print("requests call services")
-        check_scripts(here, nodes)
-        asyncio.run(check_used_up(nodes))
-        asyncio.run(check_rules(here))
+    ended = subprocess.run(mesh.command("topic", "serve", "--nats", "0.0.0.0:0", *tokens), capture_output=True, text=True, timeout=PATIENCE)
+    assert (ended.returncode, "without TLS" in ended.stdout + ended.stderr) == (2, True), "a port for other hosts without TLS"
 
 
-if __name__ == "__main__":
-    main()
+@pytest.fixture
+def nodes(mesh: BrokerMesh) -> list[Broker]:
+    """Two nodes with a port for NATS, beside one that serves `echo.Echo`."""
+    mesh.serve("serve", "echo.Echo")
+    options = ["--nats", "0", "--without-proof", "anonymous"]
+    nodes = [mesh.serve("topic", "serve", "--name", name, *options) for name in ("one", "two")]
+
+    def knows_all(node: Broker) -> bool:
+        return len(mesh.ask_at(node, "nodes")[0]) == 3 and len(mesh.ask_at(node, "topic", "list")[0]) == 2
+
+    wait("the nodes know each other", lambda: all(map(knows_all, nodes)))
+    return nodes
+
+
+def test_tokens(mesh: BrokerMesh) -> None:
+    asyncio.run(check_tokens(mesh))
+
+
+def test_tls(mesh: BrokerMesh) -> None:
+    asyncio.run(check_tls(mesh))
+
+
+def test_calls(nodes: list[Broker]) -> None:
+    asyncio.run(check_calls(nodes[0]))
+
+
+def test_used_up(nodes: list[Broker]) -> None:
+    asyncio.run(check_used_up(nodes))
+
+
+@pytest.mark.usefixtures("nodes")
+def test_rules(mesh: BrokerMesh) -> None:
+    asyncio.run(check_rules(mesh))

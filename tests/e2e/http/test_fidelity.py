@@ -1,27 +1,23 @@
-#!/usr/bin/env python3
 """Checks that httpbin, Express, nginx and an h2c server answer the same directly and through the mesh, to curl and to Chromium.
 
-    fidelity.py QMESH [MIB]
-
-MIB is the size of the large bodies.
+With `--full`, the large bodies have 200 MiB instead of 6.
 """
 
 import hashlib
 import json
 import os
 import re
-import shutil
 import subprocess
-import sys
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from playwright.sync_api import Browser, Error, sync_playwright
-from web import MIB, Way, Web, web
+import pytest
+from playwright.sync_api import Browser, Error
 
-# isort: split
-from harness import BROWSER
+from e2e.console.browser import chromium
+from e2e.http.web import MIB, Way, Web
 
 VERSIONS = ("1.0", "1.1", "h2c")
 SINCE_1_1 = VERSIONS[1:]
@@ -129,10 +125,34 @@ PAGES: dict[str, tuple[str, str, object]] = {
 }
 
 
-def curl(here: Web, way: Way, case: Case, version: str) -> dict[str, Any]:
+@pytest.fixture(scope="module")
+def ways(mesh: Web, full: bool) -> dict[str, list[Way]]:
+    """For each server: the direct way, the forwarded port, the proxy and the gateway."""
+    (mesh.files / "large").write_bytes(os.urandom((200 if full else 6) * MIB))
+    (mesh.files / "index.html").write_text("<!doctype html><h1>Files</h1>" + "pear " * 20_000)
+    servers = {"httpbin": mesh.httpbin(), "express": mesh.express(), "nginx": mesh.nginx(), "h2c": mesh.express("h2c")}
+    for service, port in servers.items():
+        mesh.member(port, service, scheme="h2c" if service == "h2c" else "http")
+    meshed = mesh.ways(*servers)
+    return {service: [Way("direct", service, port), *(way for way in meshed if way.service == service)] for service, port in servers.items()}
+
+
+@pytest.fixture(scope="module")
+def site(ways: dict[str, list[Way]]) -> int:
+    """The port of a server that stands for another site."""
+    return ways["nginx"][0].port
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    with chromium("--host-resolver-rules=MAP *.mesh 127.0.0.1, MAP other.test 127.0.0.1") as browser:
+        yield browser
+
+
+def curl(mesh: Web, way: Way, case: Case, version: str) -> dict[str, Any]:
     """Everything in a response that must not depend on the way."""
-    dump = Path(here.folder, "heads")
-    done = subprocess.run(way.curl(case.path, version, "--dump-header", str(dump), *case.options.split()), capture_output=True, cwd=here.folder)
+    dump = Path(mesh.folder, "heads")
+    done = subprocess.run(way.curl(case.path, version, "--dump-header", str(dump), *case.options.split()), capture_output=True, cwd=mesh.folder)
     seen: dict[str, Any] = {"error": done.stderr.decode(), "statuses": []}
     part = ""
     for line in dump.read_text().splitlines():
@@ -155,21 +175,24 @@ def curl(here: Web, way: Way, case: Case, version: str) -> dict[str, Any]:
     return seen
 
 
-def check_curl(here: Web, direct: Way, ways: list[Way]) -> None:
+@pytest.mark.parametrize("service", CASES)
+def test_curl(mesh: Web, ways: dict[str, list[Way]], service: str) -> None:
+    direct, *others = ways[service]
     for case in CASES[direct.service]:
-        wanted, what = curl(here, direct, case, "h2c" if direct.service == "h2c" else "1.1"), f"{case.path} {case.options[:60]}"
+        wanted, what = curl(mesh, direct, case, "h2c" if direct.service == "h2c" else "1.1"), f"{case.path} {case.options[:60]}"
         is_sound = not wanted["error"] and wanted["statuses"] == case.statuses.split() and ("trailer x-sum" in wanted) == ("trailers" in case.path)
-        here.expect(is_sound, f"{direct}: {what}: {wanted}")
-        for way in ways:
+        assert is_sound, f"{direct}: {what}: {wanted}"
+        for way in others:
             for version in case.versions:
-                seen = curl(here, way, case, version)
+                seen = curl(mesh, way, case, version)
                 differences = {key: (wanted.get(key), seen.get(key)) for key in wanted | seen if wanted.get(key) != seen.get(key)}
-                here.expect(not differences, f"{way}, {version}: {what}: directly and through the mesh: {differences}")
+                assert not differences, f"{way}, {version}: {what}: directly and through the mesh: {differences}"
 
 
-def check_page(here: Web, browser: Browser, ways: list[Way]) -> None:
-    (path, script, wanted), pages = PAGES[ways[0].service], set()
-    for way in ways:
+@pytest.mark.parametrize("service", PAGES)
+def test_page(browser: Browser, ways: dict[str, list[Way]], service: str) -> None:
+    (path, script, wanted), pages = PAGES[service], set()
+    for way in ways[service]:
         host = {"proxy": f"{way.service}.mesh", "gateway": f"{way.service}.mesh:{way.port}"}.get(way.name, f"localhost:{way.port}")
         with browser.new_context(proxy={"server": f"127.0.0.1:{way.port}"} if way.name == "proxy" else None) as context:
             page = context.new_page()
@@ -179,64 +202,42 @@ def check_page(here: Web, browser: Browser, ways: list[Way]) -> None:
                 seen = page.evaluate(f"Promise.race([(async () => {{ {script} }})(), new Promise((end) => setTimeout(end, 30000, 'timed out'))])")
             except Error as error:
                 seen = error.message
-            here.expect(seen == wanted, f"{way}, Chromium: {seen}")
-    here.expect(len(pages) == 1, f"{ways[0].service}: Chromium got different pages")
+            assert seen == wanted, f"{way}, Chromium: {seen}"
+    assert len(pages) == 1, f"{service}: Chromium got different pages"
 
 
-def check_other_sites(here: Web, browser: Browser, site: int, direct: Way, forwarded: Way) -> None:
+def test_other_sites(browser: Browser, site: int, ways: dict[str, list[Way]]) -> None:
     """A page of another site reaches the server's own port, and not the forwarded one."""
+    direct, forwarded, _, _ = ways["express"]
     with browser.new_context() as context:
         page = context.new_page()
         page.goto(f"http://other.test:{site}/")
         for way in (forwarded, direct):
             page.evaluate("(url) => fetch(url, { method: 'POST', mode: 'no-cors', body: 'x' })", f"http://127.0.0.1:{way.port}/echo?id={way.name}")
         arrived = list(direct.ask("GET", "/state").json()["uploads"])
-        here.expect(arrived == [direct.name], f"the requests of another site that arrived: {arrived}")
+        assert arrived == [direct.name], f"the requests of another site that arrived: {arrived}"
         rebound = page.goto(f"http://other.test:{forwarded.port}/")
-        here.expect(rebound and rebound.status == 403, "the forwarded port serves another site's host name")
+        assert rebound and rebound.status == 403, "the forwarded port serves another site's host name"
 
 
-def check_embedding(here: Web, browser: Browser, site: int, direct: Way, proxy: Way) -> None:
+def test_embedding(mesh: Web, browser: Browser, site: int, ways: dict[str, list[Way]]) -> None:
     """Chromium sends no `Sec-Fetch-*` to `.mesh`."""
+    direct, _, proxy, _ = ways["express"]
     with browser.new_context(proxy={"server": f"127.0.0.1:{proxy.port}", "bypass": "other.test"}) as context:
         page, before = context.new_page(), direct.ask("GET", "/state").json()["requests"]
         tags = "".join(f'<{tag} src="http://express.mesh/work?{tag}"></{tag}>' for tag in ("img", "script", "iframe"))
-        (here.files / "embeds.html").write_text(tags)
+        (mesh.files / "embeds.html").write_text(tags)
         page.goto(f"http://other.test:{site}/embeds.html")
         arrived = direct.ask("GET", "/state").json()["requests"] - before
-        here.expect(not arrived, f"{arrived} images, scripts and frames of another site have passed the proxy")
+        assert not arrived, f"{arrived} images, scripts and frames of another site have passed the proxy"
 
 
-def check_own_form(here: Web, browser: Browser, forwarded: Way) -> None:
+def test_own_form(browser: Browser, ways: dict[str, list[Way]]) -> None:
     """The page's referrer policy makes its origin `null`."""
+    _, forwarded, _, _ = ways["express"]
     with browser.new_context() as context:
         page = context.new_page()
         page.goto(f"http://localhost:{forwarded.port}/form")
         with page.expect_response("**/echo") as posted:
             page.click("button")
-        here.expect(posted.value.status == 200, f"an application's own form gets {posted.value.status}")
-
-
-def main() -> None:
-    with web() as here:
-        (here.files / "large").write_bytes(os.urandom(int(sys.argv[2] if sys.argv[2:] else 6) * MIB))
-        (here.files / "index.html").write_text("<!doctype html><h1>Files</h1>" + "pear " * 20_000)
-        servers = {"httpbin": here.httpbin(), "express": here.express(), "nginx": here.nginx(), "h2c": here.express("h2c")}
-        for service, port in servers.items():
-            here.member(port, service, scheme="h2c" if service == "h2c" else "http")
-        meshed = here.ways(*servers)
-        ways = {service: [Way("direct", service, port), *(way for way in meshed if way.service == service)] for service, port in servers.items()}
-        for direct, *others in ways.values():
-            check_curl(here, direct, others)
-        with sync_playwright() as playwright:
-            names = "--host-resolver-rules=MAP *.mesh 127.0.0.1, MAP other.test 127.0.0.1"
-            browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[*BROWSER, names])
-            for service in PAGES:
-                check_page(here, browser, ways[service])
-            check_other_sites(here, browser, servers["nginx"], *ways["express"][:2])
-            check_embedding(here, browser, servers["nginx"], ways["express"][0], ways["express"][2])
-            check_own_form(here, browser, ways["express"][1])
-
-
-if __name__ == "__main__":
-    main()
+        assert posted.value.status == 200, f"an application's own form gets {posted.value.status}"

@@ -1,23 +1,14 @@
-"""A mesh of processes and a browser tab, for the tests of the console."""
+"""Chromium, and a tab that checks how the console looks."""
 
-import json
-import os
-import signal
-import subprocess
-import sys
-import time
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Mapping
-from email.message import Message
-from typing import Any, Literal, TypeVar
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, ClassVar, Literal
 
-from playwright.sync_api import Browser
+from playwright.sync_api import Browser, sync_playwright
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from failures import check
-
-Found = TypeVar("Found")
+from e2e.support.waiting import wait
 
 CONTRAST = 4.5
 # User input must be shown as plain text.
@@ -73,69 +64,21 @@ CUT = """() => [...document.querySelectorAll("main *")].filter((box) => {
 }).map((box) => box.textContent.slice(0, 60))"""
 
 
-def wait(what: str, ready: Callable[[], Found], seconds: float = 30) -> Found:
-    """Polls until `ready` returns a value, and returns it."""
-    end = time.monotonic() + seconds
-    while not (found := ready()):
-        check(time.monotonic() < end, f"no {what} within {seconds} s")
-        time.sleep(0.1)
-    return found
-
-
-class Mesh:
-    """Nodes of one data directory, by name."""
-
-    def __init__(self, qmesh: str, data: str) -> None:
-        self.qmesh, self.data = qmesh, data
-        self.nodes: dict[str, subprocess.Popen[str]] = {}
-
-    def serve(self, service: str, name: str, *more: str) -> str | None:
-        """Starts a node, and returns the address of its console, if it has one."""
-        return self.start(["serve", service], name, *more)
-
-    def start(self, words: list[str], name: str, *more: str) -> str | None:
-        """Like `serve`, with any command that runs a node."""
-        command = [self.qmesh, *words, "--name", name, "--data-dir", self.data, "-o", "json", *more]
-        node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
-        self.nodes[name] = node
-        line = node.stdout.readline() if node.stdout else ""
-        check(line, f"{name} did not start")
-        console: str | None = json.loads(line).get("console")
-        return console
-
-    def run(self, *words: str) -> str:
-        """Runs a command that must succeed, and returns its JSON output."""
-        ended = subprocess.run([self.qmesh, *words, "--data-dir", self.data, "-o", "json"], capture_output=True, text=True, timeout=60)
-        check(ended.returncode == 0, str(ended))
-        return ended.stdout
-
-    def kill(self, name: str) -> None:
-        node = self.nodes.pop(name)
-        node.send_signal(signal.SIGKILL)
-        node.wait(30)
-
-    def end(self) -> None:
-        for node in self.nodes.values():
-            if node.stdin:
-                node.stdin.close()
-            node.terminate()
-        for node in self.nodes.values():
-            node.wait(30)
-
-
-def ask(url: str, query: object, headers: Mapping[str, str] | None = None) -> tuple[int, Message, str]:
-    """Sends a query as a program would, and returns the response's status, headers and body."""
-    body = json.dumps(query).encode()
-    request = urllib.request.Request(f"{url}api/ask", body, {"Content-Type": "application/json", **(headers or {})})
-    try:
-        with urllib.request.urlopen(request, timeout=15) as response:
-            return response.status, response.headers, response.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, error.headers, error.read().decode()
+@contextmanager
+def chromium(*arguments: str) -> Iterator[Browser]:
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[*BROWSER, *arguments])
+        try:
+            yield browser
+        finally:
+            browser.close()
 
 
 class Tab:
     """A page in the browser. An error in the browser's log fails the test, unless the console's node is down."""
+
+    # Where `looks_right` saves its pictures. The option `--screenshots` sets it.
+    screenshots: ClassVar[Path | None] = None
 
     def __init__(self, browser: Browser, url: str, **context: Any) -> None:
         self.context = browser.new_context(viewport={"width": 1280, "height": 860}, **context)
@@ -157,26 +100,26 @@ class Tab:
 
     def is_legible(self, what: str) -> None:
         faint = self.page.evaluate(TOO_FAINT, CONTRAST)
-        check(not faint, f"too little contrast: {what}: {faint}")
+        assert not faint, f"too little contrast: {what}: {faint}"
 
     def fits_a_phone(self, what: str) -> None:
         self.page.set_viewport_size({"width": 360, "height": 700})
         self.page.wait_for_timeout(100)
         width = self.page.evaluate("document.documentElement.scrollWidth")
-        check(width <= 360, f"{what} is {width} wide")
+        assert width <= 360, f"{what} is {width} wide"
         cut = self.page.evaluate(CUT)
-        check(not cut, f"{what} is cut without a sign: {cut}")
+        assert not cut, f"{what} is cut without a sign: {cut}"
         self.page.set_viewport_size({"width": 1280, "height": 860})
 
     def looks_right(self, name: str) -> None:
         """Checks the page in light and dark mode, wide and narrow. Saves screenshots if they were requested."""
-        check(not self.page.locator("main b, main img").count(), f"{name}: a user's text became elements")
+        assert not self.page.locator("main b, main img").count(), f"{name}: a user's text became elements"
         schemes: list[Literal["light", "dark"]] = ["dark", "light"]
         for scheme in schemes:
             self.page.emulate_media(color_scheme=scheme)
             self.is_legible(f"{name} in {scheme}")
-            if len(sys.argv) > 2:
-                self.page.screenshot(path=os.path.join(sys.argv[2], f"{name}-{scheme}.png"), full_page=True)
+            if self.screenshots:
+                self.page.screenshot(path=self.screenshots / f"{name}-{scheme}.png", full_page=True)
         self.fits_a_phone(name)
 
     def shows_row(self, table: str, cells: Mapping[str, str]) -> dict[str, str]:
@@ -195,5 +138,5 @@ class Tab:
         return float(shown) if shown.replace(".", "").isdigit() else 0.0
 
     def close(self) -> None:
-        check(not self.complaints, f"the browser's log: {self.complaints}")
+        assert not self.complaints, f"the browser's log: {self.complaints}"
         self.context.close()

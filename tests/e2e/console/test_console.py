@@ -1,30 +1,26 @@
-#!/usr/bin/env python3
 """Tests the console in a real browser, against a real mesh under a load of known rate.
 
-    console.py QMESH [SCREENSHOTS]
-
-QMESH is the binary. Requires `chromium` and the package `playwright`. Screenshots are saved in the directory SCREENSHOTS, if given.
+The tests share that mesh, so those that disturb it come last.
 """
 
 import json
 import os
-import shutil
 import subprocess
-import sys
-import tempfile
 import threading
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from playwright.sync_api import Browser, Route, expect, sync_playwright
+import pytest
+from playwright.sync_api import Browser, Route, expect
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from failures import check
-from harness import BROWSER, Mesh, Tab, ask, wait
-from ports import free_port
+from e2e.console.browser import Tab
+from e2e.console.nodes import NamedMesh, ask
+from e2e.support.ports import free_port, port_of
+from e2e.support.waiting import wait
 
 CALLS_PER_SECOND = 20
 PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "policy", "traces", "logs", "events"]
@@ -104,21 +100,39 @@ class Load:
         self.thread.join(20)
 
 
+@pytest.fixture(scope="module")
+def url(mesh: NamedMesh) -> str:
+    """The address of the console on the node `asked`, which calls the node `far`."""
+    at = free_port()
+    url = mesh.serve("clock.Clock", "asked", "--console", str(at))
+    mesh.serve("echo.Echo", "far")
+    assert url == f"http://127.0.0.1:{at}/", f"the console is at {url}"
+    wait("the service", lambda: "value" in ask(url, say())[2])
+    return url
+
+
+@pytest.fixture(scope="module", autouse=True)
+def load(url: str) -> Iterator[Load]:
+    load = Load(url)
+    yield load
+    load.stop()
+
+
 # --- requests that the server rejects ---
 
 
-def refusals(url: str) -> None:
+def test_refusals(url: str) -> None:
     status, headers, _ = ask(url, "nodes")
-    check(status == 200, f"a question is answered with {status}")
+    assert status == 200, f"a question is answered with {status}"
     with urllib.request.urlopen(url, timeout=5) as response:
         for served in (headers, response.headers):
             policy = served["Content-Security-Policy"]
             for directive in ("default-src 'none'", "script-src 'self'", "style-src 'self'", "frame-ancestors 'none'"):
-                check(directive in policy, f"no {directive} in {policy}")
-            check("unsafe" not in policy, policy)
-            check(served["X-Content-Type-Options"] == "nosniff", "types are sniffed")
-            check(served["Cache-Control"] == "no-store", "pages are kept")
-            check(served["Access-Control-Allow-Origin"] is None, "others may read")
+                assert directive in policy, f"no {directive} in {policy}"
+            assert "unsafe" not in policy, policy
+            assert served["X-Content-Type-Options"] == "nosniff", "types are sniffed"
+            assert served["Cache-Control"] == "no-store", "pages are kept"
+            assert served["Access-Control-Allow-Origin"] is None, "others may read"
     address = url.removeprefix("http://").rstrip("/")
     for sent, expected in [
         ({"Host": f"evil.example:{address.split(':')[1]}"}, 403),
@@ -128,21 +142,14 @@ def refusals(url: str) -> None:
         ({"Origin": f"http://{address}", "Sec-Fetch-Site": "same-origin"}, 200),
     ]:
         status, _, _ = ask(url, "nodes", sent)
-        check(status == expected, f"{sent} is answered with {status}, not {expected}")
-    check(ask(url, {"format_disk": {}})[0] == 400, "an unknown question is not refused")
-
-
-def refuses_to_start(mesh: Mesh) -> None:
-    """The console requires a token on an address that other hosts can reach."""
-    command = [mesh.qmesh, "serve", "clock.Clock", "--name", "open", "--data-dir", mesh.data, "--console", f"0.0.0.0:{free_port()}"]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=30)
-    check(ended.returncode == 2 and "token" in ended.stderr, f"a console for everybody: {ended}")
+        assert status == expected, f"{sent} is answered with {status}, not {expected}"
+    assert ask(url, {"format_disk": {}})[0] == 400, "an unknown question is not refused"
 
 
 # --- the user interface ---
 
 
-def pages_load(browser: Browser, url: str) -> None:
+def test_pages_load(browser: Browser, url: str) -> None:
     """All pages: wide and narrow, in light and dark."""
     trace = min(wait("a trace", lambda: traces(url)))
     for scheme in ("light", "dark"):
@@ -151,7 +158,7 @@ def pages_load(browser: Browser, url: str) -> None:
             tab.open(route)
             tab.page.locator("main > .page").wait_for()
             tab.page.wait_for_timeout(700)
-            check(tab.page.locator("h1").count() == 1, f"{route} has no title")
+            assert tab.page.locator("h1").count() == 1, f"{route} has no title"
             tab.is_legible(f"{route} in {scheme}")
             tab.fits_a_phone(route)
         tab.page.evaluate("""for (const tone of ["", "good", "warn", "bad", "info"]) {
@@ -162,7 +169,27 @@ def pages_load(browser: Browser, url: str) -> None:
         tab.close()
 
 
-def numbers_are_right(browser: Browser, url: str, load: Load) -> None:
+def test_odd_addresses_are_pages(browser: Browser, url: str) -> None:
+    tab = Tab(browser, url)
+    for route in ("%", "constructor", "node/%zz"):
+        tab.open(route)
+        tab.page.locator("h1").wait_for(state="attached")
+    tab.close()
+
+
+def test_tells_nothing_before_it_knows(browser: Browser, url: str) -> None:
+    tab = Tab(browser, url)
+    tab.page.add_init_script("window.asked = 0; window.fetch = () => { window.asked += 1; return new Promise(() => {}); }")
+    for route in ("mesh", "service/echo.Echo", "events"):
+        tab.page.goto(f"{url}#/{route}")
+        tab.page.reload()
+        wait("a question", lambda: tab.page.evaluate("window.asked"))
+        said = tab.page.inner_text("main")
+        assert not said, f"without an answer, {route} says {said}"
+    tab.close()
+
+
+def test_numbers_are_right(browser: Browser, url: str, load: Load) -> None:
     def agree(label: str) -> bool:
         shown, real = tab.rate(label), load.rate()
         return abs(shown - real) < 0.15 * real
@@ -175,85 +202,41 @@ def numbers_are_right(browser: Browser, url: str, load: Load) -> None:
         wait(f"the rate of the load on {route}", partial(agree, label))
     wait("2 nodes", lambda: tab.figure("nodes") == "2")
     failed = wait("a share that failed", lambda: tab.figure("failed").strip("–"))
-    check(failed == "0%", f"{failed} failed")
+    assert failed == "0%", f"{failed} failed"
     wait("far in the graph", lambda: tab.page.get_by_role("link", name="far, ready").count() == 1)
     tab.says("asked → far")
     tab.open("services")
     tab.says("echo.Echo")
     row = tab.page.get_by_role("row").filter(has_text="echo.Echo").inner_text()
-    check("far" in row, f"who offers it: {row}")
+    assert "far" in row, f"who offers it: {row}"
     tab.open("actors/far")
     tab.says("service/echo.Echo")
     tab.close()
 
 
-def form_calls(browser: Browser, url: str) -> None:
-    tab = Tab(browser, url)
-    tab.open("service/echo.Echo")
-    tab.page.locator("#call-method").select_option("say")
-    arguments = tab.page.get_by_label("Arguments as JSON")
-    check(json.loads(arguments.input_value()) == {"text": ""}, f"an example: {arguments.input_value()}")
-    arguments.fill('{"text": "from the form"}')
-    tab.page.get_by_role("button", name="Call", exact=True).click()
-    tab.says("Answered")
-    after = wait("the time of the call", lambda: tab.page.locator(".took").inner_text())
-    tab.is_legible("an answer")
-    check('"from the form"' in tab.page.locator("pre.answer").inner_text(), "the answer is not shown")
-    tab.says("echo.Echo/say far")
-    tab.page.get_by_role("link", name="Open the trace").click()
-    tab.page.wait_for_url("**/#/trace/*")
-    wait("what the form said", lambda: f"after {tab.figure('took')}" == after)
-    check(tab.page.locator(".fall-row").count() == 1, "a call is not one row")
-    tab.page.locator(".fall-row").click()
-    for part in ("called by asked", "attempt 1 at far", "queue", "handler"):
-        tab.says(part)
-    tab.page.get_by_role("button", name="attempt 1 at far").click()
-    tab.says("qmesh.retries.left")
-    tab.page.go_back()
-    tab.open("service/echo.Echo")
-    tab.page.locator("#call-method").select_option("fail")
-    arguments.fill('{"reason": "on purpose"}')
-    arguments.press("Control+Enter")
-    tab.says("Failed: the service returned its own error")
-    arguments.fill("{")
-    tab.page.get_by_role("button", name="Call", exact=True).click()
-    tab.says("The arguments are not JSON")
-    tab.close()
+def test_numbers_agree(browser: Browser, url: str) -> None:
+    """The overall figures lie within the range of the rows that they aggregate."""
+    read = """() => [
+      [...document.querySelectorAll(".figure")].find((figure) => figure.textContent.includes("p99"))?.querySelector(".value").textContent ?? "–",
+      [...document.querySelectorAll("table[aria-label^='Call'] tbody td:last-child")].map((cell) => cell.textContent),
+    ]"""
+    units = {"µs": 1, "ms": 1000, "s": 1_000_000}
 
-
-def form_rounds_nothing(browser: Browser, url: str) -> None:
-    """Values are sent as typed and shown as received, without rounding to the 53 bits of a double."""
-    sent: list[str] = []
-
-    def answered(route: Route) -> None:
-        asked = route.request.post_data or ""
-        if not asked.startswith('{"call"'):
-            route.fallback()
-            return
-        sent.append(asked)
-        route.fulfill(content_type="application/json", body='{"value":{"id":18446744073709551615}}')
+    def micros(shown: str) -> float:
+        unit = shown.lstrip("0123456789.")
+        return float(shown.removesuffix(unit)) * units[unit]
 
     tab = Tab(browser, url)
-    tab.page.route("**/api/ask", answered)
-    tab.open("service/echo.Echo")
-    tab.page.get_by_label("Arguments as JSON").fill('{"id": 9007199254740993}')
-    tab.page.get_by_role("button", name="Call", exact=True).click()
-    tab.says("Answered")
-    shown = tab.page.locator("pre.answer").inner_text()
-    check('"id": 18446744073709551615' in shown, f"the answer became {shown}")
-    check('"id": 9007199254740993' in sent[0], f"the arguments became {sent[0]}")
-    tab.close()
-
-
-def odd_addresses_are_pages(browser: Browser, url: str) -> None:
-    tab = Tab(browser, url)
-    for route in ("%", "constructor", "node/%zz"):
+    for route in ("mesh", "service/echo.Echo"):
         tab.open(route)
-        tab.page.locator("h1").wait_for(state="attached")
+        wait(f"times on {route}", lambda: "–" not in tab.page.evaluate(read)[0])
+        shown, rows = tab.page.evaluate(read)
+        rows = [micros(row) for row in rows if row != "–"]
+        assert min(rows) <= micros(shown) <= max(rows), f"{route}: p99 of all calls {shown}, of the rows {rows} µs"
     tab.close()
 
 
-def tables_stand_still(browser: Browser, url: str) -> None:
+def test_tables_stand_still(browser: Browser, url: str) -> None:
     """Tables hold still, since under load calls arrive faster than a user can click."""
     tab = Tab(browser, url)
     tab.open("traces?outcome=any")
@@ -269,7 +252,7 @@ def tables_stand_still(browser: Browser, url: str) -> None:
     def stands(why: str) -> None:
         seen = order()
         tab.page.wait_for_timeout(2500)
-        check(order() == seen, f"the table moves {why}")
+        assert order() == seen, f"the table moves {why}"
 
     links.first.wait_for()
     moves()
@@ -288,28 +271,28 @@ def tables_stand_still(browser: Browser, url: str) -> None:
     tab.close()
 
 
-def traces_are_found(browser: Browser, url: str) -> None:
+def test_traces_are_found(browser: Browser, url: str) -> None:
     """Failed calls come first; filters are stored in the URL; an id prefix finds a trace without mixing it with others."""
     late = {"call": {"service": "clock.Clock", "method": "wait", "arguments": {"millis": 3000}, "timeout_ms": 50}}
-    check("DeadlineExceeded" in ask(url, late)[2], "a call is not late")
+    assert "DeadlineExceeded" in ask(url, late)[2], "a call is not late"
     slow = {"call": {"service": "clock.Clock", "method": "wait", "arguments": {"millis": 150}, "timeout_ms": 9000}}
-    check("value" in ask(url, slow)[2], "a slow call failed")
+    assert "value" in ask(url, slow)[2], "a slow call failed"
     tab = Tab(browser, url)
     tab.open("traces")
     rows, service, outcome = (tab.page.locator(found) for found in ("tbody tr", "#trace-service", "#trace-outcome"))
     wait("the failed and the slow call", lambda: rows.count() >= 2)
-    check("deadline exceeded" in rows.first.inner_text(), f"failed calls are not the first: {rows.all_inner_texts()[:3]}")
-    check("echo.Echo/say" not in rows.first.inner_text(), "quick calls hide the others")
+    assert "deadline exceeded" in rows.first.inner_text(), f"failed calls are not the first: {rows.all_inner_texts()[:3]}"
+    assert "echo.Echo/say" not in rows.first.inner_text(), "quick calls hide the others"
     outcome.select_option("failed")
     service.select_option("clock.Clock")
     tab.page.wait_for_url("**/#/traces?outcome=failed&service=clock.Clock")
     tab.page.reload()
     wait("what was chosen before the reload", lambda: service.input_value() == "clock.Clock")
-    check(outcome.input_value() == "failed", "a reload loses a filter")
+    assert outcome.input_value() == "failed", "a reload loses a filter"
     wait("the failed call alone", lambda: rows.count() >= 1 and all("deadline" in row for row in rows.all_inner_texts()))
     tab.page.go_back()
     wait("the choice before", lambda: service.input_value() == "")
-    check(outcome.input_value() == "failed", "a step back loses two filters")
+    assert outcome.input_value() == "failed", "a step back loses two filters"
     tab.page.go_forward()
     wait("the choice again", lambda: service.input_value() == "clock.Clock")
 
@@ -317,78 +300,89 @@ def traces_are_found(browser: Browser, url: str) -> None:
     begin = max(ids, key=ids.count)
     tab.open(f"trace/{begin}")
     tab.says(f"traces begin with {begin}")
-    check(rows.count() > 1 and not tab.page.locator(".fall-row").count(), "several traces are shown as one")
+    assert rows.count() > 1 and not tab.page.locator(".fall-row").count(), "several traces are shown as one"
     rows.first.locator("a").click()
     tab.page.locator(".fall-row").first.wait_for()
     whole = tab.page.url.rpartition("/")[2]
-    check(len(whole) == 32 and whole.startswith(begin), f"the chosen one is {whole}")
+    assert len(whole) == 32 and whole.startswith(begin), f"the chosen one is {whole}"
     tab.open(f"trace/{whole[:20].upper()}")
     tab.page.wait_for_url(f"**/#/trace/{whole}")
     tab.close()
 
 
-def a_bar_leads_to_its_traces(browser: Browser, url: str) -> None:
-    """The charts show the calls from before the page was opened."""
+def test_form_calls(browser: Browser, url: str) -> None:
     tab = Tab(browser, url)
-    tab.open("service/echo.Echo?method=say&range=10m")
-    bar = tab.page.get_by_role("group", name="Calls", exact=True).get_by_role("link").last
-    bar.hover()
-    expect(tab.page.locator(".readout").first).to_contain_text("/s, ")
-    bar.click()
-    tab.page.wait_for_url("**/#/traces?service=echo.Echo&method=say&outcome=any&from=*&to=*")
-    tab.says("echo.Echo/say")
+    tab.open("service/echo.Echo")
+    tab.page.locator("#call-method").select_option("say")
+    arguments = tab.page.get_by_label("Arguments as JSON")
+    assert json.loads(arguments.input_value()) == {"text": ""}, f"an example: {arguments.input_value()}"
+    arguments.fill('{"text": "from the form"}')
+    tab.page.get_by_role("button", name="Call", exact=True).click()
+    tab.says("Answered")
+    after = wait("the time of the call", lambda: tab.page.locator(".took").inner_text())
+    tab.is_legible("an answer")
+    assert '"from the form"' in tab.page.locator("pre.answer").inner_text(), "the answer is not shown"
+    tab.says("echo.Echo/say far")
+    tab.page.get_by_role("link", name="Open the trace").click()
+    tab.page.wait_for_url("**/#/trace/*")
+    wait("what the form said", lambda: f"after {tab.figure('took')}" == after)
+    assert tab.page.locator(".fall-row").count() == 1, "a call is not one row"
+    tab.page.locator(".fall-row").click()
+    for part in ("called by asked", "attempt 1 at far", "queue", "handler"):
+        tab.says(part)
+    tab.page.get_by_role("button", name="attempt 1 at far").click()
+    tab.says("qmesh.retries.left")
+    tab.page.go_back()
+    tab.open("service/echo.Echo")
+    tab.page.locator("#call-method").select_option("fail")
+    arguments.fill('{"reason": "on purpose"}')
+    arguments.press("Control+Enter")
+    tab.says("Failed: the service returned its own error")
+    arguments.fill("{")
+    tab.page.get_by_role("button", name="Call", exact=True).click()
+    tab.says("The arguments are not JSON")
     tab.close()
 
 
-def tells_nothing_before_it_knows(browser: Browser, url: str) -> None:
+def test_form_rounds_nothing(browser: Browser, url: str) -> None:
+    """Values are sent as typed and shown as received, without rounding to the 53 bits of a double."""
+    sent: list[str] = []
+
+    def answered(route: Route) -> None:
+        asked = route.request.post_data or ""
+        if not asked.startswith('{"call"'):
+            route.fallback()
+            return
+        sent.append(asked)
+        route.fulfill(content_type="application/json", body='{"value":{"id":18446744073709551615}}')
+
     tab = Tab(browser, url)
-    tab.page.add_init_script("window.asked = 0; window.fetch = () => { window.asked += 1; return new Promise(() => {}); }")
-    for route in ("mesh", "service/echo.Echo", "events"):
-        tab.page.goto(f"{url}#/{route}")
-        tab.page.reload()
-        wait("a question", lambda: tab.page.evaluate("window.asked"))
-        said = tab.page.inner_text("main")
-        check(not said, f"without an answer, {route} says {said}")
+    tab.page.route("**/api/ask", answered)
+    tab.open("service/echo.Echo")
+    tab.page.get_by_label("Arguments as JSON").fill('{"id": 9007199254740993}')
+    tab.page.get_by_role("button", name="Call", exact=True).click()
+    tab.says("Answered")
+    shown = tab.page.locator("pre.answer").inner_text()
+    assert '"id": 18446744073709551615' in shown, f"the answer became {shown}"
+    assert '"id": 9007199254740993' in sent[0], f"the arguments became {sent[0]}"
     tab.close()
 
 
-def numbers_agree(browser: Browser, url: str) -> None:
-    """The overall figures lie within the range of the rows that they aggregate."""
-    read = """() => [
-      [...document.querySelectorAll(".figure")].find((figure) => figure.textContent.includes("p99"))?.querySelector(".value").textContent ?? "–",
-      [...document.querySelectorAll("table[aria-label^='Call'] tbody td:last-child")].map((cell) => cell.textContent),
-    ]"""
-    units = {"µs": 1, "ms": 1000, "s": 1_000_000}
-
-    def micros(shown: str) -> float:
-        unit = shown.lstrip("0123456789.")
-        return float(shown.removesuffix(unit)) * units[unit]
-
-    tab = Tab(browser, url)
-    for route in ("mesh", "service/echo.Echo"):
-        tab.open(route)
-        wait(f"times on {route}", lambda: "–" not in tab.page.evaluate(read)[0])
-        shown, rows = tab.page.evaluate(read)
-        rows = [micros(row) for row in rows if row != "–"]
-        check(min(rows) <= micros(shown) <= max(rows), f"{route}: p99 of all calls {shown}, of the rows {rows} µs")
-    tab.close()
-
-
-def graph_is_legible(browser: Browser, url: str) -> None:
+def test_graph_is_legible(browser: Browser, url: str) -> None:
     tab = Tab(browser, url)
     tab.open("services")
     session = {"path": "tcp", "blocked": {"quic": "quic://b:7400: no answer"}}
     path = tab.page.evaluate("async (session) => (await import('/format.js')).pathOf(session)", session)
-    check(path == "tcp; not by quic://b:7400: no answer", f"a worse path is shown as {path}")
+    assert path == "tcp; not by quic://b:7400: no answer", f"a worse path is shown as {path}"
     for count, width in ((2, 1100), (4, 1100), (6, 700), (9, 1184), (9, 700), (9, 330), (11, 600)):
         seen = tab.page.evaluate(CROWDED, [count, width])
-        check(not seen["wrong"], f"{count} nodes on {width} px: {seen['wrong']}")
+        assert not seen["wrong"], f"{count} nodes on {width} px: {seen['wrong']}"
         names = [words for words in seen["words"] if words.startswith("sh")]
-        check(len(set(names)) == count, f"{count} nodes on {width} px: names are alike: {names}")
+        assert len(set(names)) == count, f"{count} nodes on {width} px: names are alike: {names}"
     tab.close()
 
 
-def clocks_are_blamed_alone_for_what_they_did(browser: Browser, url: str) -> None:
+def test_clocks_are_blamed_alone_for_what_they_did(browser: Browser, url: str) -> None:
     """The node reports whether there is clock skew. (A Rust test of `Waterfall` checks that it is right.)"""
     note = """async (clocks_differ) => {
       const { Waterfall } = await import("/waterfall.js");
@@ -399,31 +393,12 @@ def clocks_are_blamed_alone_for_what_they_did(browser: Browser, url: str) -> Non
     }"""
     tab = Tab(browser, url)
     tab.open("services")
-    check(tab.page.evaluate(note, False) == "", "the clocks are blamed for nothing")
-    check("clocks" in tab.page.evaluate(note, True), "clocks that differ are not blamed")
+    assert tab.page.evaluate(note, False) == "", "the clocks are blamed for nothing"
+    assert "clocks" in tab.page.evaluate(note, True), "clocks that differ are not blamed"
     tab.close()
 
 
-def a_trace_is_as_in_the_terminal(browser: Browser, mesh: Mesh, url: str) -> None:
-    """The page and `qmesh trace` show the same numbers."""
-    trace = ask(url, say())[1]["X-Qmesh-Trace"]
-    tab = Tab(browser, url)
-    tab.open(f"trace/{trace}")
-    command = [mesh.qmesh, "trace", trace, "--data-dir", mesh.data]
-
-    def agree() -> bool:
-        # Spans from other nodes may arrive slightly later.
-        shown = subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
-        calls, nodes, took = (tab.figure(label) for label in ("calls", "nodes", "took"))
-        return f"{calls} call on {nodes} nodes, {took}\n" in shown
-
-    wait("the same numbers of a trace in the browser and the terminal", agree)
-    tab.page.get_by_role("button", name="Unfold all").click()
-    tab.says("attempt 1 at far")
-    tab.close()
-
-
-def light_and_dark(browser: Browser, url: str) -> None:
+def test_light_and_dark(browser: Browser, url: str) -> None:
     def background(tab: Tab) -> object:
         return tab.page.evaluate("getComputedStyle(document.body).backgroundColor")
 
@@ -435,14 +410,14 @@ def light_and_dark(browser: Browser, url: str) -> None:
         if scheme == "dark":
             switch = tab.page.locator("#theme")
             switch.click()
-            check(background(tab) == seen["light"], "the switch does not make it light")
+            assert background(tab) == seen["light"], "the switch does not make it light"
             tab.page.reload()
-            check(background(tab) == seen["light"], "the choice is not kept")
+            assert background(tab) == seen["light"], "the choice is not kept"
         tab.close()
-    check(seen["light"] != seen["dark"], f"one colour for both: {seen}")
+    assert seen["light"] != seen["dark"], f"one colour for both: {seen}"
 
 
-def by_keyboard(browser: Browser, url: str) -> None:
+def test_by_keyboard(browser: Browser, url: str) -> None:
     tab = Tab(browser, url)
     tab.open("mesh")
     focused = "(document.activeElement.getAttribute('aria-label') ?? document.activeElement.textContent).trim()"
@@ -451,15 +426,15 @@ def by_keyboard(browser: Browser, url: str) -> None:
         tab.page.keyboard.press("Tab")
         reached.append(tab.page.evaluate(focused))
     for name in ("Skip to the page", "Services", "Events"):
-        check(name in reached, f"{name} is out of reach: {reached}")
-    check(any(name.startswith("far, ready") for name in reached), f"no node of the graph is in reach: {reached}")
+        assert name in reached, f"{name} is out of reach: {reached}"
+    assert any(name.startswith("far, ready") for name in reached), f"no node of the graph is in reach: {reached}"
     tab.page.get_by_role("link", name="far, ready").focus()
     tab.page.keyboard.press("Enter")
     tab.page.wait_for_url("**/#/node/far")
     tab.close()
 
 
-def a_hidden_tab_asks_nothing(browser: Browser, url: str) -> None:
+def test_a_hidden_tab_asks_nothing(browser: Browser, url: str) -> None:
     tab = Tab(browser, url)
     asked: list[str] = []
     tab.page.on("request", lambda request: asked.append(request.url))
@@ -470,7 +445,7 @@ def a_hidden_tab_asks_nothing(browser: Browser, url: str) -> None:
     tab.page.wait_for_timeout(1500)
     asked.clear()
     tab.page.wait_for_timeout(3000)
-    check(not asked, f"hidden, it asks {asked}")
+    assert not asked, f"hidden, it asks {asked}"
     tab.page.evaluate(turn.format("false"))
 
     def asks() -> bool:
@@ -482,7 +457,7 @@ def a_hidden_tab_asks_nothing(browser: Browser, url: str) -> None:
     tab.close()
 
 
-def names_deadlocks(browser: Browser, url: str) -> None:
+def test_names_deadlocks(browser: Browser, url: str) -> None:
     """Deadlocks that the server detects appear on three pages. (A test of `deadlocks` covers the detection.)"""
 
     def deadlocked(route: Route) -> None:
@@ -509,14 +484,14 @@ def names_deadlocks(browser: Browser, url: str) -> None:
         alarm.wait_for()
         said = " ".join(alarm.inner_text().split())
         for part in ("2 handlers wait for each other, 4s by now, 3 other calls behind them", "shop.Cart/buy on asked", "bank.Till/pay on far"):
-            check(part in said, f"no {part} in {said}")
+            assert part in said, f"no {part} in {said}"
     tab.is_legible("an alarm")
     tab.page.unroute("**/api/rates")
     wait("the alarm to go", lambda: tab.page.get_by_role("alert").filter(has_text="Deadlock").count() == 0)
     tab.close()
 
 
-def names_who_is_missing(browser: Browser, url: str) -> None:
+def test_names_who_is_missing(browser: Browser, url: str) -> None:
     """An unresponsive node is excluded from all figures. The pages with figures say so, and no other page does."""
 
     def without(route: Route) -> None:
@@ -536,7 +511,7 @@ def names_who_is_missing(browser: Browser, url: str) -> None:
     tab.close()
 
 
-def findings_are_text(browser: Browser, url: str) -> None:
+def test_findings_are_text(browser: Browser, url: str) -> None:
     """Active findings appear at the top of every page, and may quote user input."""
     finding = {"severity": "error", "kind": "failing_calls", "about": "a.B", "what": "calls failed: <b>why</b>", "advice": "look"}
     invented = [finding, {**finding, "severity": "warning"}]
@@ -550,11 +525,24 @@ def findings_are_text(browser: Browser, url: str) -> None:
     invented.clear()
     # On a failure, `expect` prints the findings.
     expect(tab.page.locator("#findings")).to_have_text("0 findings", timeout=60_000)
-    check(tab.page.locator("#findings").is_hidden(), "an empty list of findings is shown")
+    assert tab.page.locator("#findings").is_hidden(), "an empty list of findings is shown"
     tab.close()
 
 
-def logs_are_searched_and_followed(browser: Browser, url: str) -> None:
+def test_a_bar_leads_to_its_traces(browser: Browser, url: str) -> None:
+    """The charts show the calls from before the page was opened."""
+    tab = Tab(browser, url)
+    tab.open("service/echo.Echo?method=say&range=10m")
+    bar = tab.page.get_by_role("group", name="Calls", exact=True).get_by_role("link").last
+    bar.hover()
+    expect(tab.page.locator(".readout").first).to_contain_text("/s, ")
+    bar.click()
+    tab.page.wait_for_url("**/#/traces?service=echo.Echo&method=say&outcome=any&from=*&to=*")
+    tab.says("echo.Echo/say")
+    tab.close()
+
+
+def test_logs_are_searched_and_followed(browser: Browser, url: str) -> None:
     """The records of the nodes are filtered by the address. A later record is added, and stays text."""
     tab = Tab(browser, url)
     tab.open("logs?node=far&text=SERVICE_READY")
@@ -575,15 +563,54 @@ def logs_are_searched_and_followed(browser: Browser, url: str) -> None:
     tab.close()
 
 
-def survives_deaths(browser: Browser, mesh: Mesh, url: str, at: int) -> None:
+def test_a_trace_is_as_in_the_terminal(browser: Browser, mesh: NamedMesh, url: str) -> None:
+    """The page and `qmesh trace` show the same numbers."""
+    trace = ask(url, say())[1]["X-Qmesh-Trace"]
+    tab = Tab(browser, url)
+    tab.open(f"trace/{trace}")
+    command = [str(mesh.qmesh), "trace", trace, "--data-dir", str(mesh.data_dir)]
+
+    def agree() -> bool:
+        # Spans from other nodes may arrive slightly later.
+        shown = subprocess.run(command, capture_output=True, text=True, timeout=30).stdout
+        calls, nodes, took = (tab.figure(label) for label in ("calls", "nodes", "took"))
+        return f"{calls} call on {nodes} nodes, {took}\n" in shown
+
+    wait("the same numbers of a trace in the browser and the terminal", agree)
+    tab.page.get_by_role("button", name="Unfold all").click()
+    tab.says("attempt 1 at far")
+    tab.close()
+
+
+def test_pictures(browser: Browser, url: str) -> None:
+    if not (folder := Tab.screenshots):
+        pytest.skip("needs --screenshots")
+    for scheme in ("light", "dark"):
+        tab = Tab(browser, url, color_scheme=scheme)
+        for route in [*PAGES, f"trace/{ask(url, say())[1]['X-Qmesh-Trace']}"]:
+            tab.open(route)
+            tab.page.wait_for_timeout(6000)
+            tab.page.screenshot(path=os.path.join(folder, f"{route.replace('/', '-')}-{scheme}.png"), full_page=True)
+        tab.close()
+
+
+def test_no_call_of_the_load_has_failed(load: Load) -> None:
+    load.stop()
+    assert load.failed == 0, f"{load.failed} of {load.calls} calls failed"
+
+
+# --- tests that disturb the mesh ---
+
+
+def test_survives_deaths(browser: Browser, mesh: NamedMesh, url: str) -> None:
     tab = Tab(browser, url)
     tab.open("mesh")
     wait("both nodes", lambda: tab.figure("nodes").startswith("2"))
     mesh.kill("far")
     wait("the death of far in the graph", lambda: tab.page.get_by_role("link", name="far, gone").count() == 1)
-    check(tab.figure("nodes").startswith("1"), "a dead node counts")
+    assert tab.figure("nodes").startswith("1"), "a dead node counts"
     dead = tab.page.get_by_role("table", name="Nodes").get_by_role("row").filter(has_text="gone")
-    check("ms" not in dead.inner_text() and "µs" not in dead.inner_text(), f"a dead node has a round trip: {dead.inner_text()}")
+    assert "ms" not in dead.inner_text() and "µs" not in dead.inner_text(), f"a dead node has a round trip: {dead.inner_text()}"
     tab.says("qmesh doctor --forget far", 40)
     tab.looks_right("findings")
     tab.open("events")
@@ -592,7 +619,7 @@ def survives_deaths(browser: Browser, mesh: Mesh, url: str, at: int) -> None:
     tab.away = True
     mesh.kill("asked")
     tab.says("does not answer")
-    mesh.serve("clock.Clock", "asked", "--console", str(at))
+    mesh.serve("clock.Clock", "asked", "--console", str(port_of(url.rstrip("/"))))
     mesh.serve("echo.Echo", "far")
     wait("the notice to go", lambda: tab.page.locator(".notice").count() == 0)
     tab.page.wait_for_timeout(300)
@@ -601,23 +628,21 @@ def survives_deaths(browser: Browser, mesh: Mesh, url: str, at: int) -> None:
     tab.close()
 
 
-def wants_its_token(browser: Browser, mesh: Mesh, data: str) -> None:
-    file = os.path.join(data, "token")
-    with open(file, "w") as written:
-        written.write(f"{TOKEN}\n")
+def test_wants_its_token(browser: Browser, mesh: NamedMesh) -> None:
+    file = mesh.file("token", f"{TOKEN}\n")
     at = free_port()
     mesh.serve("clock.Clock", "guarded", "--console", f"0.0.0.0:{at}", "--console-token-file", file)
     url = f"http://127.0.0.1:{at}/"
-    check(ask(url, "nodes")[0] == 401, "no token is needed")
-    check(ask(url, "nodes", {"Authorization": f"Bearer {TOKEN}x"})[0] == 401, "any token will do")
+    assert ask(url, "nodes")[0] == 401, "no token is needed"
+    assert ask(url, "nodes", {"Authorization": f"Bearer {TOKEN}x"})[0] == 401, "any token will do"
     for scheme in ("Bearer", "bearer"):
-        check(ask(url, "nodes", {"Authorization": f"{scheme} {TOKEN}"})[0] == 200, f"the token is not taken after {scheme}")
+        assert ask(url, "nodes", {"Authorization": f"{scheme} {TOKEN}"})[0] == 200, f"the token is not taken after {scheme}"
     tab = Tab(browser, url)
     # The browser logs every 401.
     tab.away = True
     tab.page.goto(f"{url}#/mesh")
     tab.says("This console is locked")
-    check(not tab.page.locator("main").is_visible() and not tab.page.get_by_role("table").count(), "a locked console tells of the mesh")
+    assert not tab.page.locator("main").is_visible() and not tab.page.get_by_role("table").count(), "a locked console tells of the mesh"
     tab.is_legible("a locked console")
     tab.page.get_by_label("Token").fill("wrong-token-wrong-token")
     tab.page.get_by_role("button", name="Open").click()
@@ -630,56 +655,13 @@ def wants_its_token(browser: Browser, mesh: Mesh, data: str) -> None:
     tab = Tab(browser, url)
     tab.page.goto(f"{url}#token={TOKEN}")
     tab.says("live")
-    check(TOKEN not in tab.page.url, "the token stays in the address")
+    assert TOKEN not in tab.page.url, "the token stays in the address"
     tab.close()
 
 
-def pictures(browser: Browser, url: str, folder: str) -> None:
-    os.makedirs(folder, exist_ok=True)
-    for scheme in ("light", "dark"):
-        tab = Tab(browser, url, color_scheme=scheme)
-        for route in [*PAGES, f"trace/{ask(url, say())[1]['X-Qmesh-Trace']}"]:
-            tab.open(route)
-            tab.page.wait_for_timeout(6000)
-            tab.page.screenshot(path=os.path.join(folder, f"{route.replace('/', '-')}-{scheme}.png"), full_page=True)
-        tab.close()
-
-
-def main() -> None:
-    qmesh = os.path.abspath(sys.argv[1])
-    with tempfile.TemporaryDirectory() as data, sync_playwright() as playwright:
-        mesh, at = Mesh(qmesh, data), free_port()
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER)
-        try:
-            url = mesh.serve("clock.Clock", "asked", "--console", str(at)) or ""
-            mesh.serve("echo.Echo", "far")
-            check(url == f"http://127.0.0.1:{at}/", f"the console is at {url}")
-            wait("the service", lambda: "value" in ask(url, say())[2])
-            refusals(url)
-            load = Load(url)
-            for shows in (
-                pages_load, odd_addresses_are_pages, tells_nothing_before_it_knows, numbers_are_right, numbers_agree, tables_stand_still,
-                traces_are_found, form_calls, form_rounds_nothing, graph_is_legible, clocks_are_blamed_alone_for_what_they_did,
-                light_and_dark, by_keyboard, a_hidden_tab_asks_nothing, names_deadlocks, names_who_is_missing, findings_are_text,
-                a_bar_leads_to_its_traces,
-                logs_are_searched_and_followed,
-            ):
-                began = time.monotonic()
-                shows(browser, url, *([load] if shows is numbers_are_right else []))
-                print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)
-            a_trace_is_as_in_the_terminal(browser, mesh, url)
-            if len(sys.argv) > 2:
-                pictures(browser, url, sys.argv[2])
-            load.stop()
-            check(load.failed == 0, f"{load.failed} of {load.calls} calls failed")
-            survives_deaths(browser, mesh, url, at)
-            wants_its_token(browser, mesh, data)
-            # Last, because that node may join before it fails, and then counts as dead.
-            refuses_to_start(mesh)
-        finally:
-            browser.close()
-            mesh.end()
-    print(f"console: {len(PAGES)} pages, {load.calls} calls of load, and what must not be asked is refused")
-
-
-main()
+# Last, because that node may join before it fails, and then counts as dead.
+def test_refuses_to_start(mesh: NamedMesh) -> None:
+    """The console requires a token on an address that other hosts can reach."""
+    command = [str(mesh.qmesh), "serve", "clock.Clock", "--name", "open", "--data-dir", str(mesh.data_dir), "--console", f"0.0.0.0:{free_port()}"]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    assert ended.returncode == 2 and "token" in ended.stderr, f"a console for everybody: {ended}"

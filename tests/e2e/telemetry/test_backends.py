@@ -1,9 +1,6 @@
-#!/usr/bin/env python3
 """Checks the export of all signals to receivers like those of hosted backends: gRPC and HTTP, with TLS and headers.
 
-    backends.py QMESH
-
-QMESH is the binary. Requires `openssl`, and the packages `grpcio` and `opentelemetry-proto`.
+Requires `openssl`, and the packages `grpcio` and `opentelemetry-proto`.
 """
 
 import gzip
@@ -11,12 +8,9 @@ import os
 import re
 import ssl
 import subprocess
-import sys
-import tempfile
 import threading
-import time
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent import futures
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -25,13 +19,16 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import grpc
+import pytest
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from failures import LOG_DIRECTORIES, check
-from ports import free_port
+from e2e.support.mesh import Mesh
+from e2e.support.paths import QMESH
+from e2e.support.ports import free_port
+from e2e.support.processes import stop
+from e2e.support.waiting import wait
 
 SECRET = "s3cr3t"
 # The gRPC service and the request of each signal.
@@ -123,35 +120,34 @@ class Node(NamedTuple):
         return {}
 
 
-def issue(folder: Path) -> None:
-    """Issues an authority, and one certificate for both the receivers and their clients."""
+@pytest.fixture
+def folder(mesh: Mesh) -> Path:
+    """The mesh's folder, with an authority, and one certificate for both the receivers and their clients."""
     leaf = "-CA ca.pem -CAkey ca.key -addext basicConstraints=CA:false -addext subjectAltName=DNS:localhost"
     for name, more in {"ca": "", "leaf": leaf}.items():
         command = f"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -keyout {name}.key -out {name}.pem {more}"
-        subprocess.run(command.split(), cwd=folder, check=True, capture_output=True)
+        subprocess.run(command.split(), cwd=mesh.folder, check=True, capture_output=True)
+    return mesh.folder
 
 
-def wait(what: str, is_done: Callable[[], object]) -> None:
-    end = time.monotonic() + 30
-    while not is_done():
-        check(time.monotonic() < end, f"waited in vain for {what}")
-        time.sleep(0.02)
+@pytest.fixture(params=["grpc", "http/protobuf"])
+def protocol(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
 
 
 @contextmanager
-def serving(qmesh: str, folder: Path, variables: dict[str, str]) -> Iterator[Node]:
-    node = Node(tempfile.mkdtemp(dir=folder), folder / "node.log", free_port())
-    command = [qmesh, "serve", "echo.Echo", "--data-dir", node.data, "--metrics", str(node.port)]
-    with node.log.open("w") as log, subprocess.Popen(command, env=os.environ | variables, stdout=log, stderr=log) as process:
-        try:
-            wait("the node", lambda: "is running" in node.log.read_text())
-            yield node
-        finally:
-            process.terminate()
-    check(process.returncode == 0, f"the node ended with {process.returncode}")
+def serving(mesh: Mesh, variables: dict[str, str]) -> Iterator[Node]:
+    """Runs a node with a new data directory and a new log."""
+    name = f"node-{len(mesh.running)}"
+    node = Node(str(mesh.folder / name), mesh.log(name), free_port())
+    options = ["--data-dir", node.data, "--metrics", str(node.port)]
+    process = mesh.start(name, QMESH, "serve", "echo.Echo", *options, variables=variables)
+    wait("the node", lambda: "is running" in node.log.read_text())
+    yield node
+    assert stop(process) == 0
 
 
-def all_signals_arrive(qmesh: str, folder: Path, protocol: str) -> None:
+def test_all_signals_arrive(mesh: Mesh, folder: Path, protocol: str) -> None:
     receiver = Receiver(folder, protocol, list(SIGNALS))
     variables = receiver.variables | {
         "OTEL_EXPORTER_OTLP_CERTIFICATE": f"{folder}/ca.pem",
@@ -159,65 +155,49 @@ def all_signals_arrive(qmesh: str, folder: Path, protocol: str) -> None:
         "OTEL_EXPORTER_OTLP_LOGS_HEADERS": f"authorization=Logs%20{SECRET}",
         "OTEL_EXPORTER_OTLP_COMPRESSION": "gzip",
     }
-    with serving(qmesh, folder, variables | {"RUST_LOG": "trace"}) as node:
-        call = [qmesh, "call", "echo.Echo/Say", '{"text":"hi"}', "--data-dir", node.data]
+    with serving(mesh, variables | {"RUST_LOG": "trace"}) as node:
+        call = [str(QMESH), "call", "echo.Echo/Say", '{"text":"hi"}', "--data-dir", node.data]
         called = subprocess.run(call, env=os.environ | variables, capture_output=True, text=True, timeout=60)
-        check(called.returncode == 0 and not called.stderr, f"the call: {called}")
+        assert called.returncode == 0 and not called.stderr, f"the call: {called}"
         wait(f"several batches over {protocol}", lambda: len(receiver.of("metrics")) > 4 and len(receiver.of("traces")) > 1 and receiver.of("logs"))
-        check(node.failing() == dict.fromkeys(SIGNALS, 0), f"failing: {node.failing()}")
+        assert node.failing() == dict.fromkeys(SIGNALS, 0), f"failing: {node.failing()}"
     for export in receiver.exports:
-        check(export.headers["authorization"] == f"{'Logs' if export.signal == 'logs' else 'Bearer'} {SECRET}", f"{export.headers}")
+        assert export.headers["authorization"] == f"{'Logs' if export.signal == 'logs' else 'Bearer'} {SECRET}", f"{export.headers}"
         # grpcio does not show this header.
-        check(protocol == "grpc" or export.headers["content-encoding"] == "gzip", f"{export.headers}")
-    check(not re.search(f"{SECRET}|are lost|is ignored", node.log.read_text()), "the log has a secret or a complaint")
+        assert protocol == "grpc" or export.headers["content-encoding"] == "gzip", f"{export.headers}"
+    assert not re.search(f"{SECRET}|are lost|is ignored", node.log.read_text()), "the log has a secret or a complaint"
     scopes = receiver.log_targets()
-    check("qmesh::event" in scopes, f"the logs are of {scopes}")
-    check(not [scope for scope in scopes if re.match("h2|hyper|tonic|tower::buffer", scope)], f"the export's own logs are exported: {scopes}")
+    assert "qmesh::event" in scopes, f"the logs are of {scopes}"
+    assert not [scope for scope in scopes if re.match("h2|hyper|tonic|tower::buffer", scope)], f"the export's own logs are exported: {scopes}"
 
 
-def an_unknown_authority_is_refused(qmesh: str, folder: Path, protocol: str) -> None:
+def test_an_unknown_authority_is_refused(mesh: Mesh, folder: Path, protocol: str) -> None:
     receiver = Receiver(folder, protocol, list(SIGNALS))
-    with serving(qmesh, folder, receiver.variables | {"OTEL_LOGS_EXPORTER": "none", "OTEL_METRIC_EXPORT_INTERVAL": "500"}) as node:
+    with serving(mesh, receiver.variables | {"OTEL_LOGS_EXPORTER": "none", "OTEL_METRIC_EXPORT_INTERVAL": "500"}) as node:
         wait("the failure", lambda: node.failing().get("metrics"))
-        doctor = [qmesh, "doctor", "--data-dir", node.data]
+        doctor = [str(QMESH), "doctor", "--data-dir", node.data]
         wait("the finding", lambda: "cannot export its metrics" in subprocess.run(doctor, capture_output=True, text=True, timeout=60).stdout)
-    check(not receiver.exports and "UnknownIssuer" in node.log.read_text(), "the receiver was trusted, or the log has no cause")
+    assert not receiver.exports and "UnknownIssuer" in node.log.read_text(), "the receiver was trusted, or the log has no cause"
 
 
-def a_receiver_without_logs_fails_only_if_they_are_asked_for(qmesh: str, folder: Path, protocol: str) -> None:
+def test_a_receiver_without_logs_fails_only_if_they_are_asked_for(mesh: Mesh, folder: Path, protocol: str) -> None:
     receiver = Receiver(folder, protocol, ["traces", "metrics"])
     # This variable replaces the system's root certificates.
     variables = receiver.variables | {"SSL_CERT_FILE": f"{folder}/ca.pem"}
-    with serving(qmesh, folder, variables) as node:
+    with serving(mesh, variables) as node:
         wait("the notice", lambda: "takes no logs" in node.log.read_text() and receiver.of("metrics"))
-        check(node.failing() == dict.fromkeys(SIGNALS, 0), f"failing: {node.failing()}")
+        assert node.failing() == dict.fromkeys(SIGNALS, 0), f"failing: {node.failing()}"
     log = node.log.read_text()
-    check(log.count("takes no logs") == 1 and not re.search("WARN|ERROR", log), "the node complains")
-    with serving(qmesh, folder, variables | {"OTEL_LOGS_EXPORTER": "otlp"}) as node:
+    assert log.count("takes no logs") == 1 and not re.search("WARN|ERROR", log), "the node complains"
+    with serving(mesh, variables | {"OTEL_LOGS_EXPORTER": "otlp"}) as node:
         wait("the failure", lambda: node.failing().get("logs"))
-    check(node.log.read_text().count("logs are lost") == 1, "the failure is not logged once")
+    assert node.log.read_text().count("logs are lost") == 1, "the failure is not logged once"
 
 
-def without_causes_logs_are_exported_only_if_they_are_asked_for(qmesh: str, folder: Path) -> None:
+def test_without_causes_logs_are_exported_only_if_they_are_asked_for(mesh: Mesh, folder: Path) -> None:
     for exporter in ("", "otlp"):
         receiver = Receiver(folder, "grpc", list(SIGNALS))
         variables = {"SSL_CERT_FILE": f"{folder}/ca.pem", "QMESH_TRACE_CAUSES": "false", "OTEL_LOGS_EXPORTER": exporter}
-        with serving(qmesh, folder, receiver.variables | variables):
+        with serving(mesh, receiver.variables | variables):
             pass
-        check(("qmesh::event" in receiver.log_targets()) == bool(exporter), f"with {exporter!r}, the logs are of {receiver.log_targets()}")
-
-
-def main() -> None:
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        LOG_DIRECTORIES.append(folder)
-        issue(folder)
-        for protocol in ("grpc", "http/protobuf"):
-            for scenario in (all_signals_arrive, an_unknown_authority_is_refused, a_receiver_without_logs_fails_only_if_they_are_asked_for):
-                scenario(os.path.abspath(sys.argv[1]), folder, protocol)
-        without_causes_logs_are_exported_only_if_they_are_asked_for(os.path.abspath(sys.argv[1]), folder)
-    print("backends: traces, metrics and logs arrive over gRPC and HTTP, with TLS and headers")
-
-
-if __name__ == "__main__":
-    main()
+        assert ("qmesh::event" in receiver.log_targets()) == bool(exporter), f"with {exporter!r}, the logs are of {receiver.log_targets()}"

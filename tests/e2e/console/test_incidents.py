@@ -1,26 +1,22 @@
-#!/usr/bin/env python3
 """Stages five incidents in a shop with default settings. When they have ended, finds each cause in a real browser,
-within three clicks of the console's front page. It takes the arguments of console.py, and also requires `msgspec`."""
+within three clicks of the console's front page. It requires `msgspec`."""
 
 import itertools
 import json
-import os
 import re
-import shutil
 import subprocess
-import sys
-import tempfile
 import time
-from pathlib import Path
+from collections.abc import Iterator
 
-from playwright.sync_api import Locator, expect, sync_playwright
+import pytest
+from playwright.sync_api import Browser, Locator, expect
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from failures import check
-from harness import BROWSER, MARKUP, Mesh, Tab, ask, wait
-from ports import free_port
+from e2e.console.browser import MARKUP, Tab
+from e2e.console.nodes import NamedMesh, ask
+from e2e.support.ports import free_port
+from e2e.support.processes import python
+from e2e.support.waiting import wait
 
-HERE = Path(__file__).absolute().parent
 CLICKS_MAX = 3
 # A node records only 50 new traces a second whole, so the slow calls start on a node without other traffic.
 PLAYS = {"front": ["slow_dependency"], "visitors": ["rare_errors", "hot_key", "greetings", "backlog"]}
@@ -31,14 +27,12 @@ LEVELS = 20
 # --- the incidents ---
 
 
-def start_shop(mesh: Mesh) -> str:
+def start_shop(mesh: NamedMesh) -> str:
     """Starts all programs, and returns the address of the console."""
-    url = mesh.start(["mailbox", "serve"], "post", "--console", str(free_port())) or ""
-    environment = {**os.environ, "QMESH_BINARY": mesh.qmesh, "PYTHONPATH": str(HERE.parents[1] / "services/python/src")}
+    url = mesh.named(["mailbox", "serve"], "post", "--console", str(free_port()))
     for role in ("front", "orders", "warehouse", "visitors"):
-        command = [sys.executable, str(HERE / "troubled_shop.py"), role, "--data-dir", mesh.data]
-        pipe = subprocess.PIPE
-        mesh.nodes[role] = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, stderr=subprocess.DEVNULL, text=True)
+        command = [*python("e2e.console.troubled_shop"), role, "--data-dir", str(mesh.data_dir)]
+        mesh.nodes[role] = mesh.start(role, *command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
     mesh.serve("echo.Echo", "greeter")
 
     def is_ready(node: str) -> bool:
@@ -49,18 +43,43 @@ def start_shop(mesh: Mesh) -> str:
     return url
 
 
-def stage(mesh: Mesh) -> None:
+def stage(mesh: NamedMesh) -> None:
     """Runs the incidents at the same time, and ends them. No console is open meanwhile."""
     for role, plays in PLAYS.items():
-        print(*plays, sep="\n", file=mesh.nodes[role].stdin, flush=True)
+        commands = mesh.nodes[role].stdin
+        assert commands
+        commands.write("".join(f"{play}\n" for play in plays).encode())
+        commands.flush()
     time.sleep(2)
     mesh.kill("greeter")
     for role, plays in PLAYS.items():
         output = mesh.nodes[role].stdout
-        ended = {output.readline().strip() for _ in plays if output}
-        check(ended == set(plays), f"of {plays}, only these have ended: {ended}")
+        ended = {output.readline().decode().strip() for _ in plays if output}
+        assert ended == set(plays), f"of {plays}, only these have ended: {ended}"
     mesh.serve("echo.Echo", "greeter")
     mesh.run("mailbox", "receive", "invoices", "--as", "invoices", "--count", "100", "--node", "post")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def patient_expectations() -> Iterator[None]:
+    expect.set_options(timeout=20_000)
+    yield
+    expect.set_options(timeout=None)
+
+
+@pytest.fixture(scope="module")
+def url(mesh: NamedMesh) -> str:
+    """The address of the console, after the incidents."""
+    url = start_shop(mesh)
+    stage(mesh)
+    return url
+
+
+@pytest.fixture
+def tab(browser: Browser, url: str) -> Iterator[Tab]:
+    tab = Tab(browser, url)
+    yield tab
+    tab.close()
 
 
 # --- the ways to their causes ---
@@ -75,7 +94,7 @@ class Search:
 
     def click(self, target: Locator) -> None:
         self.clicks += 1
-        check(self.clicks <= CLICKS_MAX, "too many clicks")
+        assert self.clicks <= CLICKS_MAX, "too many clicks"
         target.click()
         # Lists stand still under the pointer.
         self.tab.page.mouse.move(2, 2)
@@ -92,7 +111,7 @@ class Search:
         self.click(self.tab.page.get_by_role("table", name="Traces").get_by_role("row").filter(has_text=re.compile(text)).first)
 
 
-def the_slow_dependency_is_named(tab: Tab) -> None:
+def test_the_slow_dependency_is_named(tab: Tab) -> None:
     search = Search(tab)
     search.incident("shop.Checkout: calls were slow")
     search.trace(r"shop.Checkout/buy.*ok[12]\.\d+s")
@@ -104,7 +123,7 @@ def the_slow_dependency_is_named(tab: Tab) -> None:
     tab.says("placed an order for piano")
 
 
-def each_rare_error_has_its_text(tab: Tab) -> None:
+def test_each_rare_error_has_its_text(tab: Tab) -> None:
     search = Search(tab)
     search.incident(r"shop.Prices: 2 of [\d,]+ calls failed")
     for row in (500, 1500):
@@ -113,7 +132,7 @@ def each_rare_error_has_its_text(tab: Tab) -> None:
     expect(tab.page.locator(".verdict")).to_contain_text(re.compile("shop.Prices/quote on warehouse failed: .*the checksum of row 500 is wrong"))
 
 
-def the_hot_key_is_named(tab: Tab) -> None:
+def test_the_hot_key_is_named(tab: Tab) -> None:
     search = Search(tab)
     search.incident("flash-sale.* of shop.Cart was hot")
     tab.shows_row("Traces", {"Method": "shop.Cart/add", "Key": "flash-sale"})
@@ -121,7 +140,7 @@ def the_hot_key_is_named(tab: Tab) -> None:
     tab.says("key flash-sale")
 
 
-def the_crash_and_its_failed_calls_are_named(tab: Tab) -> None:
+def test_the_crash_and_its_failed_calls_are_named(tab: Tab) -> None:
     Search(tab).incident("greeter died")
     expect(tab.page.locator("h1")).to_have_text("greeter")
     search = Search(tab)
@@ -130,7 +149,7 @@ def the_crash_and_its_failed_calls_are_named(tab: Tab) -> None:
     expect(tab.page.locator(".verdict")).to_contain_text(re.compile("echo.Echo/say on .* failed"))
 
 
-def the_backlog_is_charted(tab: Tab) -> None:
+def test_the_backlog_is_charted(tab: Tab) -> None:
     Search(tab).incident(r"invoices had a backlog of \d+ messages")
     tab.page.wait_for_url("**queue=invoices")
     wait("the backlog's chart", lambda: re.search(r"up to \d{2,} messages", tab.page.inner_text("main")))
@@ -139,7 +158,7 @@ def the_backlog_is_charted(tab: Tab) -> None:
 # --- the pages on those ways ---
 
 
-def services_point_at_what_they_call(tab: Tab) -> None:
+def test_services_point_at_what_they_call(tab: Tab) -> None:
     tab.open("mesh")
     graph = tab.page.get_by_role("group", name="Services, and the calls between them")
 
@@ -147,7 +166,7 @@ def services_point_at_what_they_call(tab: Tab) -> None:
         box = graph.get_by_role("link", name=f"{service}:").bounding_box()
         return box["x"] if box else 0
 
-    check(left("node/front") < left("shop.Checkout") < left("shop.Orders") < left("shop.Stock"), "a callee is not right of its caller")
+    assert left("node/front") < left("shop.Checkout") < left("shop.Orders") < left("shop.Stock"), "a callee is not right of its caller"
     mailbox = graph.get_by_role("link", name="mailbox.")
     expect(mailbox).to_have_count(0)
     tab.looks_right("front-page")
@@ -158,10 +177,10 @@ def services_point_at_what_they_call(tab: Tab) -> None:
       const { routes } = (await import("/layers.js")).layers(["c", "b", "a"], arrows);
       return routes.map((route) => route.map((slot) => slot.column).join(""));
     }"""
-    check(tab.page.evaluate(cycle) == ["01", "12", "210", "012"], f"a cycle has the routes {tab.page.evaluate(cycle)}")
+    assert tab.page.evaluate(cycle) == ["01", "12", "210", "012"], f"a cycle has the routes {tab.page.evaluate(cycle)}"
 
 
-def traces_are_searched(tab: Tab) -> None:
+def test_traces_are_searched(tab: Tab) -> None:
     rows = tab.page.get_by_role("table", name="Traces").locator("tbody tr")
     tab.open("traces")
     tab.page.get_by_label("Error text").fill("CHECKSUM")
@@ -187,19 +206,19 @@ def call(tab: Tab, service: str, method: str, arguments: object, key: str = "") 
     tab.page.get_by_role("link", name="Open the trace").click()
 
 
-def the_form_calls_an_entity(tab: Tab) -> None:
+def test_the_form_calls_an_entity(tab: Tab) -> None:
     call(tab, "shop.Cart", "add", {}, key=MARKUP)
     tab.says(f"key {MARKUP}")
-    check(tab.figure("failed") == "0", "the call of an entity failed")
+    assert tab.figure("failed") == "0", "the call of an entity failed"
 
 
-def a_deep_trace_with_odd_text_is_readable(tab: Tab) -> None:
+def test_a_deep_trace_with_odd_text_is_readable(tab: Tab) -> None:
     call(tab, "shop.Front", "descend", {"levels": LEVELS, "text": f"{MARKUP}\x1b[2J\u202e{'long' * 500}"})
     calls = tab.page.locator(".fall-name .call")
     expect(calls).to_have_count(LEVELS)
     lefts = calls.evaluate_all("names => names.map((name) => name.getBoundingClientRect().left)")
-    check(all(outer + 8 <= inner for outer, inner in itertools.pairwise(lefts)), f"the levels start at {lefts}")
-    check(calls.evaluate_all("names => names.every((name) => name.getClientRects().length === 1)"), "a name is broken")
+    assert all(outer + 8 <= inner for outer, inner in itertools.pairwise(lefts)), f"the levels start at {lefts}"
+    assert calls.evaluate_all("names => names.every((name) => name.getClientRects().length === 1)"), "a name is broken"
     tab.says(MARKUP + "\\u{1b}[2J\\u{202e}long")
     expect(tab.page.locator(".fall-texts pre").first).to_contain_text("ValueError")
     tab.looks_right("deep-trace")
@@ -208,29 +227,3 @@ def a_deep_trace_with_odd_text_is_readable(tab: Tab) -> None:
     tab.looks_right("odd-traces")
     tab.open("logs?level=error&text=pear")
     tab.says(MARKUP + "\\u{1b}[2J")
-
-
-def main() -> None:
-    expect.set_options(timeout=20_000)
-    with tempfile.TemporaryDirectory() as data, sync_playwright() as playwright:
-        mesh = Mesh(os.path.abspath(sys.argv[1]), data)
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER)
-        try:
-            url = start_shop(mesh)
-            stage(mesh)
-            for shows in (
-                the_slow_dependency_is_named, each_rare_error_has_its_text, the_hot_key_is_named, the_crash_and_its_failed_calls_are_named,
-                the_backlog_is_charted, services_point_at_what_they_call, traces_are_searched, the_form_calls_an_entity,
-                a_deep_trace_with_odd_text_is_readable,
-            ):
-                began, tab = time.monotonic(), Tab(browser, url)
-                shows(tab)
-                tab.close()
-                print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)
-        finally:
-            browser.close()
-            mesh.end()
-
-
-if __name__ == "__main__":
-    main()

@@ -1,26 +1,37 @@
-#!/usr/bin/env python3
-"""Tests the console's views of services and of the policy in a real browser. It takes the arguments of console.py."""
+"""Tests the console's views of services and of the policy in a real browser.
+
+The tests share one mesh, and later ones count on the nodes that earlier ones have started.
+"""
 
 import json
-import os
-import shutil
 import subprocess
-import sys
-import tempfile
-import time
+from collections.abc import Iterator
 from functools import partial
 
-from playwright.sync_api import Browser, Locator, expect, sync_playwright
+import pytest
+from playwright.sync_api import Browser, Locator, expect
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from failures import check
-from harness import BROWSER, MARKUP, Mesh, Tab, ask, wait
-from ports import free_port
+from e2e.console.browser import MARKUP, Tab
+from e2e.console.nodes import NamedMesh, ask
+from e2e.support.ports import free_port
+from e2e.support.waiting import wait
+
+
+@pytest.fixture(scope="module", autouse=True)
+def patient_expectations() -> Iterator[None]:
+    expect.set_options(timeout=30_000)
+    yield
+    expect.set_options(timeout=None)
+
+
+@pytest.fixture(scope="module")
+def url(mesh: NamedMesh) -> str:
+    return mesh.serve("clock.Clock", "asked", "--console", str(free_port()), "--console-deletes")
 
 
 def call(url: str, service: str, method: str, **arguments: object) -> None:
     answer = ask(url, {"call": {"service": service, "method": method, "arguments": arguments, "timeout_ms": 5000}})[2]
-    check("value" in json.loads(answer), f"{service}/{method}: {answer}")
+    assert "value" in json.loads(answer), f"{service}/{method}: {answer}"
 
 
 def open_tab(browser: Browser, url: str, title: str) -> Tab:
@@ -53,17 +64,11 @@ def column(tab: Tab, table: str, label: str) -> Locator:
     return tab.page.get_by_role("table", name=table, exact=True).locator(f"td[data-label='{label}']")
 
 
-def start_program(mesh: Mesh, path: str, name: str) -> None:
-    command = [os.path.join(os.path.dirname(mesh.qmesh), path), "--name", name, "--data-dir", mesh.data]
-    mesh.nodes[name] = subprocess.Popen(command, stderr=subprocess.DEVNULL, text=True)
+def start_program(mesh: NamedMesh, path: str, name: str) -> None:
+    mesh.nodes[name] = mesh.spawn("--name", name, program=path)
 
 
-def stop(mesh: Mesh, name: str) -> None:
-    mesh.nodes[name].terminate()
-    mesh.nodes.pop(name).wait(30)
-
-
-def a_users_service_has_its_page(browser: Browser, mesh: Mesh, url: str) -> None:
+def test_a_users_service_has_its_page(browser: Browser, mesh: NamedMesh, url: str) -> None:
     for name in ("north", "south"):
         start_program(mesh, "examples/pantry", name)
     tab = open_tab(browser, url, "Pantry")
@@ -83,36 +88,34 @@ def a_users_service_has_its_page(browser: Browser, mesh: Mesh, url: str) -> None
     tab.page.get_by_label("Instance").select_option("north")
     tab.shows_row("Articles", {"Article": "tea", "Count": "0"})
     expect(tab.page.locator("#findings")).not_to_contain_text("on south")
-    stop(mesh, "north")
+    mesh.stop("north")
     expect(tab.page.get_by_role("alert")).to_contain_text("north")
     expect(tab.page.get_by_role("button", name="Restock")).to_have_count(0)
-    stop(mesh, "south")
+    mesh.stop("south")
     tab.close()
 
 
-def says_why_a_page_is_empty(browser: Browser, mesh: Mesh, url: str) -> None:
+def test_says_why_a_page_is_empty(browser: Browser, mesh: NamedMesh, url: str) -> None:
     """First no node serves the services; then one does, but its rules deny the console access."""
     tab = Tab(browser, url)
     tab.open("mailboxes")
     tab.says("No running service offers this page.")
-    rules = os.path.join(mesh.data, "rules.toml")
-    with open(rules, "w") as written:
-        written.write('[[allow]]\ncallers = ["node/*"]\ncalls = ["*"]\n[[allow]]\ncallers = ["*"]\ncalls = ["topics.Inspect/*"]\n')
-    mesh.start(["mailbox", "serve"], "strict", "--authorize", rules)
+    rules = mesh.file("rules.toml", '[[allow]]\ncallers = ["node/*"]\ncalls = ["*"]\n[[allow]]\ncallers = ["*"]\ncalls = ["topics.Inspect/*"]\n')
+    mesh.named(["mailbox", "serve"], "strict", "--authorize", rules)
     for route, denied in (("mailboxes", "mailbox.Inspect/inspect"), ("topics", "topics.Topics/overview")):
         tab.open(route)
         expect(tab.page.get_by_role("alert")).to_contain_text(denied)
-        check(not tab.page.locator("main .figure:visible, main form:visible").count(), f"{route} shows what it does not know")
+        assert not tab.page.locator("main .figure:visible, main form:visible").count(), f"{route} shows what it does not know"
     tab.looks_right("topics-refused")
-    stop(mesh, "strict")
+    mesh.stop("strict")
     tab.says("No running node offers views")
     tab.close()
 
 
-def mailboxes_open(browser: Browser, mesh: Mesh, url: str) -> None:
+def test_mailboxes_open(browser: Browser, mesh: NamedMesh, url: str) -> None:
     tab = Tab(browser, url)
     tab.open("mailboxes")
-    mesh.start(["mailbox", "serve"], "post", "--dead-max", "1", "--trust-console", "node/asked")
+    mesh.named(["mailbox", "serve"], "post", "--dead-max", "1", "--trust-console", "node/asked")
     tab.says("No mailbox has messages")
     for mailbox in ("billing", "billing", "billing", "shipping"):
         mesh.run("mailbox", "send", mailbox, MARKUP)
@@ -121,14 +124,14 @@ def mailboxes_open(browser: Browser, mesh: Mesh, url: str) -> None:
     age = tab.shows_row("Mailboxes", billing)["Oldest"]
     wait("an age that grows", lambda: tab.shows_row("Mailboxes", billing)["Oldest"] != age)
     tab.shows_row("Mailboxes", {"Mailbox": "shipping", "Messages": "1", "Dead letters": "0"})
-    check((tab.figure("messages"), tab.figure("dead letters")) == ("3", "1"), "the figures are not the sums of the rows")
-    check(not tab.page.get_by_role("alert").count(), "an alarm without a cause")
+    assert (tab.figure("messages"), tab.figure("dead letters")) == ("3", "1"), "the figures are not the sums of the rows"
+    assert not tab.page.get_by_role("alert").count(), "an alarm without a cause"
 
     def flows(label: str, *command: str) -> bool:
         mesh.run("mailbox", "send", "shipping", "parcel")
         if command:
             mesh.run("mailbox", *command)
-        check(command or tab.figure("acknowledged per second") == "0", "messages that wait count as acknowledged")
+        assert command or tab.figure("acknowledged per second") == "0", "messages that wait count as acknowledged"
         return tab.rate(label) > 0
 
     wait("a rate of sends", partial(flows, "sent per second"))
@@ -141,7 +144,7 @@ def mailboxes_open(browser: Browser, mesh: Mesh, url: str) -> None:
     follow(tab, "billing")
     letter = tab.shows_row("Dead letters", {"Payload": MARKUP})
     tab.looks_right("dead-letters")
-    check(letter["Id"] in mesh.run("inspect", "mailboxes", "billing", "--as", "billing"), "the terminal shows another view")
+    assert letter["Id"] in mesh.run("inspect", "mailboxes", "billing", "--as", "billing"), "the terminal shows another view"
     follow(tab, letter["Id"])
     expect(tab.page.locator("pre")).to_have_text(MARKUP)
     tab.looks_right("dead-letter")
@@ -150,9 +153,9 @@ def mailboxes_open(browser: Browser, mesh: Mesh, url: str) -> None:
     tab.close()
 
 
-def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -> None:
+def test_topics_reach_the_terminal_and_back(browser: Browser, mesh: NamedMesh, url: str) -> None:
     """Two nodes serve topics, so a page that subscribed at both would show each message twice."""
-    mesh.start(["topic", "serve"], "hub")
+    mesh.named(["topic", "serve"], "hub")
     tab = Tab(browser, url)
     tab.open("topics")
     tab.says("on 2 nodes")
@@ -163,10 +166,10 @@ def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -
     expect(tab.page.get_by_role("alert")).to_contain_text("orders..")
     tab.page.go_back()
 
-    command = [mesh.qmesh, "topic", "sub", "orders.>", "--count", "1", "--data-dir", mesh.data, "-o", "json"]
-    terminal = mesh.nodes["terminal"] = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
+    command = mesh.command("topic", "sub", "orders.>", "--count", "1")
+    terminal = mesh.nodes["terminal"] = mesh.start("terminal", *command, stdout=subprocess.PIPE)
     tab.shows_row("Subscribers", {"Filter": "orders.>", "When slow": "drop oldest", "Dropped": "0"})
-    check(terminal.stdout and "subscribed" in terminal.stdout.readline(), "the terminal has not subscribed")
+    assert terminal.stdout and b"subscribed" in terminal.stdout.readline(), "the terminal has not subscribed"
     topic.fill(f"orders.{MARKUP}")
     payload.fill('a "pear"\nfor Zoë')
     tab.page.get_by_label("retain").check()
@@ -174,7 +177,7 @@ def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -
     tab.says("to 1 subscriber on 1 node")
     terminal.wait(30)
     heard = json.loads(terminal.stdout.readline() if terminal.stdout else "")["message"]
-    check((heard["topic"], heard["payload"]) == (f"orders.{MARKUP}", {"text": 'a "pear"\nfor Zoë'}), f"the terminal got {heard}")
+    assert (heard["topic"], heard["payload"]) == (f"orders.{MARKUP}", {"text": 'a "pear"\nfor Zoë'}), f"the terminal got {heard}"
     tab.shows_row("Publishers", {"Topic": f"orders.{MARKUP}", "Publisher": heard["publisher"], "Published": "1", "Last value": "kept"})
 
     tab.looks_right("topics-in-use")
@@ -187,7 +190,7 @@ def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -
         sent.insert(0, f"{MARKUP} {number}")
         mesh.run("topic", "pub", "stock.pears", sent[0], "--header", f"shop={MARKUP}")
         tab.says(sent[0])
-    check(payloads.all_inner_texts() == sent, f"not each once, the newest first: {payloads.all_inner_texts()}")
+    assert payloads.all_inner_texts() == sent, f"not each once, the newest first: {payloads.all_inner_texts()}"
     tab.says(f"shop: {MARKUP}")
     mesh.run("topic", "pub", "stock.pears", MARKUP + "x" * 300)
     tab.says("x" * 300)
@@ -206,13 +209,13 @@ def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -
         tab.page.reload()
         shown += wait("a page", payloads.all_inner_texts)
     missed = sum(int(text.split()[1]) for text in shown if text.startswith("Missed "))
-    check(missed > 0 and missed + sum("/wA=" in text for text in shown) == 150, f"not each message is shown or counted: {shown}")
+    assert missed > 0 and missed + sum("/wA=" in text for text in shown) == 150, f"not each message is shown or counted: {shown}"
     tab.open("topics")
     wait("the end of the subscription", lambda: (tab.figure("subscribers"), tab.figure("dropped")) == ("0", str(missed)))
     tab.close()
 
 
-def entities_open(browser: Browser, mesh: Mesh, url: str) -> None:
+def test_entities_open(browser: Browser, mesh: NamedMesh, url: str) -> None:
     start_program(mesh, "durable-node", "bank")
     key = f"{MARKUP}/?a=%2F# ü"
     for method, arguments in (("add_and_remind", {}), ("leave_work", {"text": MARKUP})):
@@ -239,7 +242,7 @@ def entities_open(browser: Browser, mesh: Mesh, url: str) -> None:
     tab.page.reload()
     expect(tab.page.locator("pre")).to_have_text("1")
     tab.shows_row("Reminders", {"Name": "later"})
-    check("test.Absent" in tab.shows_row("Outbox", {"Arguments": "[7]"})["Call"], "the call has no receiver")
+    assert "test.Absent" in tab.shows_row("Outbox", {"Arguments": "[7]"})["Call"], "the call has no receiver"
     press(tab, "Next page")
     tab.shows_row("Rows", {"Id": "69", "Content": MARKUP})
     tab.looks_right("entity")
@@ -250,13 +253,13 @@ def entities_open(browser: Browser, mesh: Mesh, url: str) -> None:
     press(tab, "Delete", confirms=False)
     press(tab, "Drop", confirms=True)
     expect(column(tab, "Outbox", "Id")).to_have_count(0)
-    check(json.loads(mesh.run("state", "show", "test.Counter", key))["outbox"] == [], "the call is still stored")
+    assert json.loads(mesh.run("state", "show", "test.Counter", key))["outbox"] == [], "the call is still stored"
     press(tab, "Delete", confirms=True)
     expect(tab.page.get_by_role("alert")).to_contain_text("no entity")
     tab.close()
 
 
-def a_run_has_a_timeline(browser: Browser, mesh: Mesh, url: str) -> None:
+def test_a_run_has_a_timeline(browser: Browser, mesh: NamedMesh, url: str) -> None:
     start_program(mesh, "examples/orders", "orders")
     tab = open_tab(browser, url, "Workflows")
     follow(tab, "orders.Order")
@@ -274,7 +277,7 @@ def a_run_has_a_timeline(browser: Browser, mesh: Mesh, url: str) -> None:
     tab.shows_row("Timeline", {"Operation": "step charge", "Failures": "1"})
     bars = "rows => Object.fromEntries(rows.map((row) => [row.cells[2].textContent, row.querySelector('line')?.getBoundingClientRect().toJSON()]))"
     drawn = tab.page.get_by_role("table", name="Timeline").locator("tbody tr").evaluate_all(bars)
-    check(drawn["call reserve"]["x"] < drawn["step charge"]["x"] < drawn["call ship"]["x"], f"the bars are out of order: {drawn}")
+    assert drawn["call reserve"]["x"] < drawn["step charge"]["x"] < drawn["call ship"]["x"], f"the bars are out of order: {drawn}"
     tab.looks_right("workflow")
     tab.says("orders.Order has 1 blocked run")
     press(tab, "Retry")
@@ -292,19 +295,20 @@ def a_run_has_a_timeline(browser: Browser, mesh: Mesh, url: str) -> None:
     enter(tab, "Find entities by status", "cancelled")
     expect(column(tab, "Entities", "Key")).to_have_text([MARKUP])
     tab.looks_right("found")
-    stop(mesh, "orders")
+    mesh.stop("orders")
     tab.close()
 
 
-def maps_and_rooms_open(browser: Browser, mesh: Mesh, url: str) -> None:
-    mesh.start(["map", "serve"], "replicas", "--write", "*=*")
+def test_maps_and_rooms_open(browser: Browser, mesh: NamedMesh, url: str) -> None:
+    mesh.named(["map", "serve"], "replicas", "--write", "*=*")
     mesh.run("map", "set", "<b>flags</b>", MARKUP, '{"limit":18446744073709551615}')
     join = json.dumps({"name": "lobby", "holder": "0123456789abcdef", "key": MARKUP, "value": MARKUP})
     renew = ["sh", "-c", 'while echo "$0"; do sleep 1; done', json.dumps({"value": MARKUP})]
-    renewals = mesh.nodes["renewals"] = subprocess.Popen(renew, stdout=subprocess.PIPE, text=True)
+    renewals = mesh.nodes["renewals"] = mesh.start("renewals", *renew, stdout=subprocess.PIPE)
+    assert renewals.stdout
     for name, command in (("watch", ["map", "watch", "<b>flags</b>"]), ("member", ["call", "replica.Presence/join", join])):
-        line = [mesh.qmesh, *command, "--node", "replicas", "--data-dir", mesh.data]
-        mesh.nodes[name] = subprocess.Popen(line, stdin=renewals.stdout, stdout=subprocess.DEVNULL, text=True)
+        line = [str(mesh.qmesh), *command, "--node", "replicas", "--data-dir", str(mesh.data_dir)]
+        mesh.nodes[name] = mesh.start(name, *line, stdin=renewals.stdout.fileno())
     tab = open_tab(browser, url, "Replicas")
     wait("the watch", lambda: tab.figure("watches") == "1")
     tab.says("lobby")
@@ -322,12 +326,12 @@ def maps_and_rooms_open(browser: Browser, mesh: Mesh, url: str) -> None:
     # With rights by name, the State page must not show the same values.
     tab.open("inspect/state.replica.MapOwner")
     expect(tab.page.get_by_role("alert")).to_contain_text("may not call")
-    stop(mesh, "member")
+    mesh.stop("member")
     tab.close()
 
 
-def internal_services_are_folded(browser: Browser, mesh: Mesh, url: str) -> None:
-    mesh.start(["topic", "serve"], "folded")
+def test_internal_services_are_folded(browser: Browser, mesh: NamedMesh, url: str) -> None:
+    mesh.named(["topic", "serve"], "folded")
     tab = Tab(browser, url)
     tab.open("services")
     names = column(tab, "Services", "Service")
@@ -339,7 +343,7 @@ def internal_services_are_folded(browser: Browser, mesh: Mesh, url: str) -> None
     tab.looks_right("services-folded")
     unfold.click()
     expect(internal).to_have_count(1)
-    check(names.first.inner_text() == unfolded[0], "the application is not first")
+    assert names.first.inner_text() == unfolded[0], "the application is not first"
     unfold.click()
     tab.page.get_by_placeholder("Filter by name or node").fill("backup")
     expect(internal).to_have_count(1)
@@ -354,40 +358,17 @@ def internal_services_are_folded(browser: Browser, mesh: Mesh, url: str) -> None
     tab.close()
 
 
-def a_canary_is_charted(browser: Browser, mesh: Mesh, url: str) -> None:
+def test_a_canary_is_charted(browser: Browser, mesh: NamedMesh, url: str) -> None:
     tab = Tab(browser, url)
     tab.open("policy")
     tab.says("No policy file is in force.")
     for name in ("old", "new"):
         mesh.serve("echo.Echo", name, "--service-version", name)
-    mesh.start(["load", "echo.Echo", "--rate", "50"], "load")
-    file = os.path.join(mesh.data, "policy.toml")
-    with open(file, "w", encoding="utf-8") as policy:
-        policy.write('# <b>text</b>\n[service."echo.Echo"]\ncanary = { version = "new", steps = [50] }\n')
+    mesh.named(["load", "echo.Echo", "--rate", "50"], "load")
+    file = mesh.file("policy.toml", '# <b>text</b>\n[service."echo.Echo"]\ncanary = { version = "new", steps = [50] }\n')
     mesh.run("policy", "apply", file, "--node", "asked")
     tab.says("# <b>text</b>")
     tab.says("Canary new of echo.Echo")
     wait("two lines in each chart", lambda: tab.page.locator('.plot path[d*="L"]').count() == 4)
     tab.looks_right("policy-in-use")
     tab.close()
-
-
-def main() -> None:
-    expect.set_options(timeout=30_000)
-    with tempfile.TemporaryDirectory() as data, sync_playwright() as playwright:
-        mesh = Mesh(os.path.abspath(sys.argv[1]), data)
-        browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER)
-        try:
-            url = mesh.serve("clock.Clock", "asked", "--console", str(free_port()), "--console-deletes") or ""
-            for shows in (a_users_service_has_its_page, says_why_a_page_is_empty, mailboxes_open, topics_reach_the_terminal_and_back,
-                          entities_open, a_run_has_a_timeline, maps_and_rooms_open, internal_services_are_folded, a_canary_is_charted):
-                began = time.monotonic()
-                shows(browser, mesh, url)
-                print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)
-        finally:
-            browser.close()
-            mesh.end()
-
-
-if __name__ == "__main__":
-    main()
