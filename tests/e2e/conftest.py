@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from e2e.support import isolation, logs
+from e2e.support import hosts, isolation, logs
 from e2e.support.mesh import Mesh
 from e2e.support.paths import PYTHONPATH, QMESH
 
@@ -44,6 +44,13 @@ def mesh() -> Iterator[Mesh]:
 def private_network() -> Iterator[None]:
     """Runs a module's tests, and the fixtures that follow this one, in a network namespace."""
     with isolation.private_network():
+        yield
+
+
+@pytest.fixture
+def router() -> Iterator[None]:
+    """Lets an isolated test create hosts."""
+    with hosts.as_router():
         yield
 
 

@@ -20,7 +20,7 @@ use qmesh_transport::Link;
 use tokio::time::{Instant, sleep, timeout};
 
 static CHUNK: [u8; 1 << 16] = [7; 1 << 16];
-/// A session window that seven channels would fill. `tests/e2e/networks/backpressure.py` uses the default window and
+/// A session window that seven channels would fill. `tests/e2e/networks/test_backpressure.py` uses the default window and
 /// 1,024 streams.
 const SESSION_WINDOW: u32 = 8 << 20;
 

@@ -1,28 +1,24 @@
-#!/usr/bin/env python3
-"""Runs nodes with one-hour certificates from another CA, in files that change as a Kubernetes secret volume does.
+"""Nodes with certificates from another CA, in files that change as a Kubernetes secret volume does.
 
-    certificates.py QMESH [RELEASED_QMESH with-succession|without-succession]
-
-openssl issues them in the form of cert-manager and step: a root, an intermediate, and P-256 keys in SEC 1. With a
-second binary, a node of that version, which must reload its certificate on SIGHUP, shares a mesh with this one.
-A new key is deferred while a peer lacks key succession; otherwise it applies at once.
+openssl issues them in the form of cert-manager and step: a root, an intermediate, and P-256 keys in SEC 1.
 """
 
 import itertools
 import json
 import os
-import signal
 import socket
 import ssl
 import subprocess
-import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "messages"))
-from nodes import Mesh, agree, free_port, run, stage, wait
+from e2e.support.mesh import Mesh, Node
+from e2e.support.paths import QMESH
+from e2e.support.ports import free_port
+from e2e.support.processes import attempt, run
+from e2e.support.waiting import wait
 
 HOUR = 3600
 # A certificate that ends later than this is not valid yet.
@@ -60,7 +56,7 @@ class Certificate:
             f"ca -batch -notext -config config -extensions extensions -outdir . -in request -out pem {signer}"
             f" -startdate {start} -enddate {end}",
         ):
-            subprocess.run(["openssl", *command.split()], cwd=folder, check=True, capture_output=True)
+            run("openssl", *command.split(), cwd=folder)
         self.pem = (folder / "pem").read_text()
         self.chain: str = self.pem + issuer.chain if issuer else ""
 
@@ -99,24 +95,24 @@ class Volume:
         os.replace(self.folder / "..next", self.folder / "..data")
 
 
-class Node:
-    def __init__(self, mesh: Mesh, qmesh: str, volume: Volume, *words: str) -> None:
-        self.address, name = f"127.0.0.1:{free_port()}", f"node-{next(NUMBERS)}"
-        self.log = Path(mesh.folder, f"{name}.log")
-        command = [*words, *volume.flags, "--listen", self.address, "--log", "info", "-o", "json"]
-        output = mesh.start(name, qmesh, *command).stdout
-        assert output and output.readline(), "the node starts"
+class VolumeNode(Node):
+    """A node whose certificate is in a volume. Each command to it names the volume of its client."""
+
+    def __init__(self, mesh: Mesh, volume: Volume, *words: str, qmesh: Path = QMESH) -> None:
+        self.endpoint, name = f"127.0.0.1:{free_port()}", f"node-{next(NUMBERS)}"
+        command = [*words, *volume.flags, "--listen", self.endpoint, "--log", "info", "-o", "json"]
+        super().__init__(mesh.start(name, qmesh, *command, stdout=subprocess.PIPE), mesh.log(name))
 
     def wait_for(self, text: str, times: int = 1) -> None:
         wait(f"the log shows {text}", lambda: self.log.read_text().count(text) >= times)
 
     def ask(self, client: Volume, *words: str) -> Any:
-        return json.loads(run(sys.argv[1], *words, *client.flags, "--node", self.address, "-o", "json"))
+        return json.loads(run(QMESH, *words, *client.flags, "--node", self.endpoint, "-o", "json"))
 
     def not_loaded(self, client: Volume) -> list[str]:
         """The findings of `doctor` about failing reloads."""
-        command = [sys.argv[1], "doctor", *client.flags, "--node", self.address, "-o", "json"]
-        report = json.loads(subprocess.run(command, capture_output=True, check=False, timeout=60).stdout)
+        words = ["doctor", *client.flags, "--node", self.endpoint, "-o", "json"]
+        report = json.loads(attempt(QMESH, *words, timeout=60).stdout)
         return [finding["what"] for finding in report["findings"] if finding["kind"] == "not_loaded"]
 
     def ids(self, client: Volume) -> dict[str, str]:
@@ -132,7 +128,7 @@ def connect(port: int, trusted: Ca, client: Volume, is_nats: bool = False) -> ss
     return context.wrap_socket(plain, server_hostname="127.0.0.1")
 
 
-def everything_is_replaced(mesh: Mesh, new_ca: Callable[[Mesh], Any] = Ca) -> None:
+def everything_is_replaced(mesh: Mesh, new_ca: Callable[[Mesh], Any]) -> None:
     old, new = new_ca(mesh), new_ca(mesh)
     first = {name: old.issue(f"node/{name}") for name in ("front", "echo")}
     volumes = {name: Volume(mesh, certificate, old) for name, certificate in first.items()}
@@ -140,14 +136,14 @@ def everything_is_replaced(mesh: Mesh, new_ca: Callable[[Mesh], Any] = Ca) -> No
     ports = ["--gateway", str(gateway), "--gateway-allow", "*"]
     ports += ["--nats", str(nats), "--nats-cert", own.crt, "--nats-key", own.key]
     ports += ["--listen", f"ws://127.0.0.1:{web}", "--web-cert", own.crt, "--web-key", own.key]
-    front = Node(mesh, mesh.qmesh, own, "topic", "serve", *ports)
-    echo = Node(mesh, mesh.qmesh, volumes["echo"], "serve", "echo.Echo", "--seed", front.address)
+    front = VolumeNode(mesh, own, "topic", "serve", *ports)
+    echo = VolumeNode(mesh, volumes["echo"], "serve", "echo.Echo", "--seed", front.endpoint)
     old_client, new_client = (Volume(mesh, ca.issue("client/ops"), old, new) for ca in (old, new))
     wait("the nodes meet", lambda: len(front.ids(old_client)) == 2)
     ids = front.ids(old_client)
     subscriber = connect(nats, old, old_client, is_nats=True)
     subscriber.sendall(b'CONNECT {"verbose":false}\r\nPING\r\n')
-    agree("NATS admits the certificate", subscriber.recv(4096), b"PONG\r\n")
+    assert subscriber.recv(4096) == b"PONG\r\n", "NATS admits the certificate"
 
     second = {name: new.issue(f"node/{name}") for name in first}
     steps = [(first, [old, new], "trust_changed", 1), (second, [old, new], "certificate_renewed", 1)]
@@ -157,91 +153,13 @@ def everything_is_replaced(mesh: Mesh, new_ca: Callable[[Mesh], Any] = Ca) -> No
         for node in (front, echo):
             node.wait_for(event, times)
 
-    agree("the ids", echo.ids(new_client), ids)
-    agree("a call", front.ask(new_client, "call", "echo.Echo/Say", '{"text":"hello"}'), "hello")
-    agree("lost sessions", [node.log.read_text().count("suspected") for node in (front, echo)], [0, 0])
+    assert echo.ids(new_client) == ids, "the ids"
+    assert front.ask(new_client, "call", "echo.Echo/Say", '{"text":"hello"}') == "hello", "a call"
+    assert [node.log.read_text().count("suspected") for node in (front, echo)] == [0, 0], "lost sessions"
     for port in (gateway, nats, web):
         with connect(port, new, new_client, is_nats=port == nats) as secured:
-            agree(f"port {port}", secured.getpeercert(binary_form=True), ssl.PEM_cert_to_DER_cert(second["front"].pem))
+            assert secured.getpeercert(binary_form=True) == ssl.PEM_cert_to_DER_cert(second["front"].pem), f"port {port}"
     # The listener checks credentials periodically, and then disconnects the client.
-    agree("a client of the old root", subscriber.recv(4096)[:4], b"-ERR")
+    assert subscriber.recv(4096)[:4] == b"-ERR", "a client of the old root"
     findings = json.dumps(front.ask(new_client, "doctor"))
     assert "expire" not in findings, findings
-
-
-def a_leaf_outlives_its_intermediate(mesh: Mesh) -> None:
-    ca = Ca(mesh, intermediate_seconds=HOUR)
-    node = Node(mesh, mesh.qmesh, Volume(mesh, ca.issue("node/long", 24 * HOUR), ca), "serve", "echo.Echo")
-    node.wait_for("the certificate outlives its intermediate CA")
-    agree("the members", list(node.ids(Volume(mesh, ca.issue("client/ops"), ca))), ["long"])
-
-
-def doctor_names_what_cannot_be_loaded(mesh: Mesh) -> None:
-    ca = Ca(mesh)
-    certificate, line = ca.issue("node/front"), f"billing {'t' * 32}\n"
-    own, client = Volume(mesh, certificate, ca), Volume(mesh, ca.issue("client/ops"), ca)
-    tokens, secret = mesh.file("tokens", line), "too-short"
-    flags = ["--tokens", tokens, "--gateway-allow", "*"]
-    for port in ("--gateway", "--nats"):
-        flags += [port, str(free_port()), f"{port}-cert", own.crt, f"{port}-key", own.key]
-    node = Node(mesh, mesh.qmesh, own, "topic", "serve", *flags)
-    agree("valid files", node.not_loaded(client), [])
-    Path(own.crt).write_text(certificate.pem[:300])
-    Path(tokens).write_text(f"new {secret}\n")
-    node.wait_for("certificate_not_renewed")
-    found = node.not_loaded(client)
-    subjects = [f"its certificate files ({own.crt}", "the NATS listener's", "the gateway's", f"the tokens from {tokens}"]
-    agree(f"{found}", [what.startswith(f"front cannot load {one}") for what, one in zip(found, subjects, strict=True)], [True] * 4)
-    agree("a token in a finding", secret in str(found), False)
-    own.update(certificate, ca)
-    Path(tokens).write_text(line)
-    wait("the findings clear", lambda: not node.not_loaded(client))
-
-
-def a_root_is_removed_while_the_certificate_waits(mesh: Mesh) -> None:
-    kept, removed = Ca(mesh, LIFETIME_MAX), Ca(mesh)
-    own = Volume(mesh, kept.issue("node/front"), kept, removed)
-    node = Node(mesh, mesh.qmesh, own, "serve", "echo.Echo")
-    staying, leaving = (Volume(mesh, ca.issue("client/ops"), kept, removed) for ca in (kept, removed))
-    ids = node.ids(leaving)
-    own.update(kept.issue("node/front", LIFETIME_MAX + HOUR), kept)
-    node.wait_for("trust_changed")
-    node.wait_for("not valid for another")
-    agree("the id", node.ids(staying), ids)
-    refused = subprocess.run([mesh.qmesh, "nodes", *leaving.flags, "--node", node.address], capture_output=True, check=False)
-    agree("a client of the removed root is admitted", refused.returncode == 0, False)
-
-
-def a_released_node_keeps_its_session(mesh: Mesh, released: str, has_succession: bool) -> None:
-    ca = Ca(mesh)
-    short = ca.issue("node/old", 8)
-    theirs, ours = Volume(mesh, short, ca), Volume(mesh, ca.issue("node/new"), ca)
-    old = Node(mesh, released, theirs, "serve", "echo.Echo")
-    process = mesh.running[-1]
-    new = Node(mesh, mesh.qmesh, ours, "serve", "clock.Clock", "--seed", old.address)
-    new.wait_for("session_up")
-    theirs.update(ca.issue("node/old", key=short.key), ca)
-    process.send_signal(signal.SIGHUP)
-    ours.update(ca.issue("node/new"), ca)
-    new.wait_for("certificate_renewed" if has_succession else "old runs an older version")
-    time.sleep(max(0, short.end + 3 - time.time()))
-    agree("lost sessions", new.log.read_text().count("suspected"), 0)
-    client = Volume(mesh, ca.issue("client/ops"), ca)
-    agree("a call", new.ask(client, "call", "echo.Echo/Say", '{"text":"hello"}'), "hello")
-
-
-def main() -> None:
-    if sys.argv[2:] and sys.argv[3:] not in (["with-succession"], ["without-succession"]):
-        sys.exit(__doc__)
-    with stage(Mesh) as mesh:
-        everything_is_replaced(mesh)
-        a_leaf_outlives_its_intermediate(mesh)
-        doctor_names_what_cannot_be_loaded(mesh)
-        a_root_is_removed_while_the_certificate_waits(mesh)
-        if sys.argv[2:]:
-            a_released_node_keeps_its_session(mesh, os.path.abspath(sys.argv[2]), sys.argv[3] == "with-succession")
-    print("certificates: running nodes follow their certificate, key and roots")
-
-
-if __name__ == "__main__":
-    main()

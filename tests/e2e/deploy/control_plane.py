@@ -1,32 +1,29 @@
-"""A Kubernetes control plane on loopback: etcd, the API server and the controller manager.
-
-The processes end with the caller's PID namespace.
-"""
+"""A Kubernetes control plane on loopback: etcd, the API server and the controller manager."""
 
 import json
 import os
 import secrets
-import subprocess
-import time
-from collections.abc import Callable
-from pathlib import Path
+from functools import partial
 from typing import Any
 
-from failures import check
+from e2e.support import waiting
+from e2e.support.processes import Processes, attempt, run
 
 PATIENCE = 300
 Object = dict[str, Any]
 
+wait = partial(waiting.wait, seconds=PATIENCE, interval=1)
 
-def start(folder: Path) -> None:
-    """Starts the control plane with its files and logs in `folder`, and points kubectl at it."""
-    token = secrets.token_hex()
+
+def start(processes: Processes) -> None:
+    """Starts the control plane, and points kubectl at it."""
+    folder, token = processes.folder, secrets.token_hex()
     (folder / "tokens").write_text(f"{token},admin,1,system:masters\n")
     os.environ.update(KUBECONFIG=f"{folder}/kubeconfig", KUBECACHEDIR=f"{folder}/cache")
     run("openssl", "genrsa", "-out", f"{folder}/accounts.key", "2048")
-    spawn(folder, "etcd", "--unsafe-no-fsync", "--log-level=error")
-    spawn(
-        folder,
+    processes.start("etcd", "etcd", "--unsafe-no-fsync", "--log-level=error")
+    processes.start(
+        "api-server",
         "kube-apiserver",
         "--etcd-servers=http://127.0.0.1:2379",
         "--cert-dir=.",
@@ -43,9 +40,9 @@ def start(folder: Path) -> None:
     kubectl("config", "set-credentials", "admin", f"--token={token}")
     kubectl("config", "set-context", "test", "--cluster=test", "--user=admin")
     kubectl("config", "use-context", "test")
-    wait("the API server", lambda: attempt("kubectl", "get", "--raw=/readyz").returncode == 0)
-    spawn(
-        folder,
+    wait("the API server", lambda: attempt("kubectl", "get", "--raw=/readyz", timeout=PATIENCE).returncode == 0)
+    processes.start(
+        "controllers",
         "kube-controller-manager",
         "--kubeconfig=kubeconfig",
         "--leader-elect=false",
@@ -55,11 +52,6 @@ def start(folder: Path) -> None:
     wait("the controllers", lambda: objects("serviceaccounts"))
 
 
-def spawn(folder: Path, *command: str) -> subprocess.Popen[bytes]:
-    with open(folder / f"{command[0]}.log", "w") as log:
-        return subprocess.Popen(command, cwd=folder, stdout=log, stderr=log)
-
-
 def objects(kind: str) -> dict[str, Object]:
     """The objects of one kind in the default namespace, by name."""
     items = json.loads(kubectl("get", kind, "--output=json"))["items"]
@@ -67,21 +59,4 @@ def objects(kind: str) -> dict[str, Object]:
 
 
 def kubectl(*arguments: str, stdin: str = "") -> str:
-    return run("kubectl", *arguments, stdin=stdin)
-
-
-def run(*command: str, stdin: str = "") -> str:
-    ended = attempt(*command, stdin=stdin)
-    check(ended.returncode == 0, f"{' '.join(command)}: {ended.stdout}{ended.stderr}")
-    return ended.stdout
-
-
-def attempt(*command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=PATIENCE)
-
-
-def wait(what: str, is_done: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not is_done():
-        check(time.monotonic() < deadline, f"{what}: not within {PATIENCE} s")
-        time.sleep(1)
+    return run("kubectl", *arguments, stdin=stdin.encode(), timeout=PATIENCE)

@@ -6,7 +6,7 @@ the values of its labels, ordered by label. The first pattern that matches appli
 
 from math import inf
 
-from monitored import NODES, ROUNDS_PER_SECOND
+from e2e.deploy.monitored import NODES, ROUNDS_PER_SECOND
 
 Range = tuple[float, float]
 Series = dict[str, Range]

@@ -13,13 +13,12 @@ import re
 import shlex
 import shutil
 import signal
-import subprocess
 import time
 from itertools import count
 from pathlib import Path
 
-from control_plane import PATIENCE, Object, kubectl, objects, run, spawn
-from failures import check
+from e2e.deploy.control_plane import PATIENCE, Object, kubectl, objects
+from e2e.support.processes import Process, Processes, run, spawn
 
 NETWORK = "10.244.0"
 RESOLVER = f"""nameserver {NETWORK}.1
@@ -29,10 +28,10 @@ options ndots:5
 
 
 class Kubelet:
-    """Runs the pods of the default namespace. Their image consists of `folder`/image/qmesh."""
+    """Runs the pods of the default namespace. Their image consists of image/qmesh in the processes' folder."""
 
-    def __init__(self, folder: Path) -> None:
-        self.folder = folder
+    def __init__(self, processes: Processes) -> None:
+        self.folder = processes.folder
         self.pods: dict[str, Pod] = {}
         self.numbers = count(2)
         # `ip netns` keeps its names there.
@@ -41,7 +40,7 @@ class Kubelet:
         run("ip", "address", "add", f"{NETWORK}.1/24", "dev", "pods")
         run("ip", "link", "set", "pods", "up")
         zone = ["--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"]
-        self.dns = spawn(folder, "dnsmasq", "--no-daemon", *zone, f"--addn-hosts={folder}/hosts")
+        self.dns = processes.start("dns", "dnsmasq", "--no-daemon", *zone, f"--addn-hosts={self.folder}/hosts")
 
     def sync(self) -> None:
         """Brings each pod one step closer to what the API server asks for."""
@@ -80,19 +79,19 @@ class Pod:
         self.id = f"pod{number}"
         self.address = f"{NETWORK}.{number}"
         self.log = folder / f"{self.name}.log"
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Process | None = None
         self.is_ready = False
         run("ip", "netns", "add", self.id)
         run("ip", "link", "add", self.id, "type", "veth", "peer", "name", "eth0", "netns", self.id)
         run("ip", "link", "set", self.id, "master", "pods", "up")
         setup = f"link set lo up\nlink set eth0 up\naddress add {self.address}/24 dev eth0\n"
-        run("ip", "-netns", self.id, "-batch", "-", stdin=setup)
+        run("ip", "-netns", self.id, "-batch", "-", stdin=setup.encode())
 
     def sync(self) -> None:
         if self.process is None:
             self.start()
             return
-        check(self.process.poll() is None, f"{self.name} has exited with {self.process.returncode}")
+        assert self.process.poll() is None, f"{self.name} has exited with {self.process.returncode}"
         if self.probe() != self.is_ready:
             self.is_ready = not self.is_ready
             since = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
@@ -104,7 +103,7 @@ class Pod:
         if self.process is not None:
             self.process.terminate()
             code = self.process.wait(self.spec["terminationGracePeriodSeconds"])
-            check(code == 0, f"{self.name} has stopped with {code}")
+            assert code == 0, f"{self.name} has stopped with {code}"
         run("ip", "netns", "delete", self.id)
         kubectl("delete", "pod", self.name, "--force", "--wait=false")
 
@@ -133,7 +132,7 @@ class Pod:
         run("chgrp", "--recursive", str(self.spec["securityContext"]["fsGroup"]), str(path))
         return path
 
-    def spawn(self, container: Object, volumes: dict[str, Path]) -> subprocess.Popen[bytes]:
+    def spawn(self, container: Object, volumes: dict[str, Path]) -> Process:
         variables = self.environment(container)
 
         def expand(text: str) -> str:
@@ -159,8 +158,7 @@ class Pod:
         commands.append(["exec", "chroot", user, str(root), *map(expand, words)])
         # `ip netns exec` also creates a mount namespace.
         command = ["ip", "netns", "exec", self.id, "sh", "-ec", "\n".join(map(shlex.join, commands))]
-        with open(self.log, "a") as log:
-            return subprocess.Popen(command, env=variables, stdout=log, stderr=log)
+        return spawn(self.log, *command, env=variables)
 
     def environment(self, container: Object) -> dict[str, str]:
         fields = {"metadata.name": self.name, "metadata.namespace": "default", "status.podIP": self.address}

@@ -1,16 +1,14 @@
-"""The mesh that dashboards.py watches, with its faults and its traffic."""
+"""The mesh that test_dashboards.py watches, with its faults and its traffic."""
 
 import json
 import os
-import subprocess
 import threading
 import time
 import urllib.error
 import urllib.request
-from contextlib import ExitStack
 
-from failures import check
-from ports import free_port
+from e2e.support.mesh import Mesh
+from e2e.support.ports import free_port
 
 # Each round makes one call of each kind through the gateway, and one HTTP request. `load` calls the clock at the same rate.
 ROUNDS_PER_SECOND = 5
@@ -47,35 +45,33 @@ NODES = {
     "web": "qmesh expose http://127.0.0.1:{probes} --as test.Web",
     "web-port": "qmesh forward test.Web --port {web}",
     # It finds no peer, and therefore no policy.
-    "lost": "qmesh expose {gateway} --as test.Lost --require-policy --data-dir lost --check-every 1s",
+    "lost": "qmesh expose {gateway} --as test.Lost --require-policy --check-every 1s",
 }
 
 
-class Mesh:
-    """Its processes and its traffic end with `stack`."""
+class MonitoredMesh(Mesh):
+    """The nodes of `NODES`, with their ports for metrics."""
 
-    def __init__(self, qmesh: str, folder: str, stack: ExitStack) -> None:
-        self.qmesh, self.folder, self.stack, self.gateway = qmesh, folder, stack, free_port()
-        self.ports, self.web = {name: free_port() for name in NODES}, free_port()
+    def __init__(self) -> None:
+        super().__init__()
+        self.gateway, self.web = free_port(), free_port()
+        self.ports = {name: free_port() for name in NODES}
+
+    def start_nodes(self) -> None:
         for name, text in FILES.items():
-            with open(os.path.join(folder, name), "w") as file:
-                file.write(text)
+            self.file(name, text)
         # The node's own port for Prometheus is no OTLP receiver.
         failing_export = {"OTEL_EXPORTER_OTLP_METRICS_ENDPOINT": f"http://127.0.0.1:{self.ports['lost']}", "OTEL_METRIC_EXPORT_INTERVAL": "2000"}
         for name, command in NODES.items():
             program, *arguments = command.format(gateway=self.gateway, probes=self.ports["stable"], web=self.web).split()
             arguments += ["--name", name, "--metrics", str(self.ports[name])]
-            path = os.path.join(os.path.dirname(qmesh), program)
-            environment = os.environ | (failing_export if name == "lost" else {})
-            self.keep(subprocess.Popen([path, *arguments], cwd=folder, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+            if name == "lost":
+                self.start(name, *self.command(*arguments, data_dir="lost"), variables=failing_export)
+            else:
+                self.start(name, *self.command(*arguments, program=program))
 
-    def keep(self, process: subprocess.Popen[bytes]) -> None:
-        self.stack.callback(process.wait, 30)
-        self.stack.callback(process.kill)
-
-    def run(self, command: str) -> None:
-        ended = subprocess.run([self.qmesh, *command.split()], cwd=self.folder, capture_output=True, text=True, timeout=60)
-        check(ended.returncode == 0, f"qmesh {command}: {ended.stdout}{ended.stderr}")
+    def run_line(self, line: str) -> None:
+        self.run(*line.split())
 
     def post(self, method: str, arguments: object, token: str = TOKEN) -> int:
         """Calls through the gateway, and returns the HTTP status."""
@@ -91,14 +87,14 @@ class Mesh:
             return error.code
 
     def send_messages(self, name: str) -> None:
-        self.run(f"map set flags {name} true --node maps")
-        self.run(f"mailbox send inbox {name} --node gateway")
-        self.run(f"topic pub news {name} --node gateway")
+        self.run_line(f"map set flags {name} true --node maps")
+        self.run_line(f"mailbox send inbox {name} --node gateway")
+        self.run_line(f"topic pub news {name} --node gateway")
         # The card is declined. The first order's refund fails too, which blocks its run.
         order = '{"input":{"articles":[],"cents":2000000,"city":"Oslo"}}'
         run = "disputed" if name == "first" else name
-        self.run(f"call orders.Order/start {order} --by-key {run} --node orders")
-        self.run(f"workflow signal orders.Order {run} approved true --node orders")
+        self.run_line(f"call orders.Order/start {order} --by-key {run} --node orders")
+        self.run_line(f"workflow signal orders.Order {run} approved true --node orders")
 
     def start_traffic(self) -> None:
         # The gateway keeps the last valid tokens.

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures membership in meshes of real processes on this host. Each size takes about 30 s.
 
 For each size, it starts `qmesh serve` that many times with one data directory, and follows each node's view in its log:
@@ -18,18 +17,14 @@ import json
 import os
 import signal
 import subprocess
-import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterable
-from contextlib import ExitStack
 from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from failures import check
+from e2e.support.processes import Process, Processes, run
 
 # The timeout for all views to agree, in seconds.
 PATIENCE = 150
@@ -40,22 +35,20 @@ GROUPS, TURN = 10, 0.4
 PHASES = ("start", "overload", "turns", "other")
 
 
-def start(stack: ExitStack, command: list[str], log: Any = None) -> subprocess.Popen[bytes]:
-    """Starts a process that is killed when the stack closes, or when this program dies."""
-    guarded = ["setpriv", "--pdeathsig", "KILL", *command]
-    process = stack.enter_context(subprocess.Popen(guarded, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=log))
-    stack.callback(process.kill)
+def start(processes: Processes, name: str, *command: str) -> Process:
+    """Starts a process that is killed without a drain at the end, and also when this program dies."""
+    process = processes.start(name, "setpriv", "--pdeathsig", "KILL", *command, stdout=subprocess.DEVNULL)
+    processes.stack.callback(process.kill)
     return process
 
 
 class Node:
     """A process, and its view of the mesh according to its log."""
 
-    def __init__(self, stack: ExitStack, command: list[str], log: Path) -> None:
-        self.name = log.stem
-        with log.open("wb") as writer:
-            self.process = start(stack, [*command, "--name", self.name], writer)
-        self.log = stack.enter_context(log.open("rb"))
+    def __init__(self, processes: Processes, command: list[str], name: str) -> None:
+        self.name = name
+        self.process = start(processes, name, *command, "--name", name)
+        self.log = processes.stack.enter_context(processes.log(name).open("rb"))
         self.partial_line = b""
         self.has_started = False
         self.view = {self.name}
@@ -65,7 +58,7 @@ class Node:
     def read_log(self) -> list[str]:
         """Updates the view. Returns the nodes that were declared dead since the last call."""
         *lines, self.partial_line = (self.partial_line + self.log.read()).split(b"\n")
-        check(self.process.poll() is None, f"{self.name} has exited: {lines[-3:]!r}")
+        assert self.process.poll() is None, f"{self.name} has exited: {lines[-3:]!r}"
         died = []
         for line in map(json.loads, lines):
             event, peer = line["fields"].get("message"), line["fields"].get("peer")
@@ -91,7 +84,7 @@ class Node:
         return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
-class Mesh:
+class Members:
     """The nodes that should be alive."""
 
     def __init__(self) -> None:
@@ -112,7 +105,7 @@ class Mesh:
             wrong = sum(node.view != names for node in self.nodes)
             if wrong == 0 and time.time() >= changed_at + stable:
                 return round(changed_at - since, 3)
-            check(time.time() < since + PATIENCE, f"after {PATIENCE} s, {wrong} of {len(names)} views are wrong or changing ({self.phase})")
+            assert time.time() < since + PATIENCE, f"after {PATIENCE} s, {wrong} of {len(names)} views are wrong or changing ({self.phase})"
             time.sleep(0.2)
 
     def detect(self, fault: signal.Signals, stable: float) -> tuple[Node, float]:
@@ -125,17 +118,17 @@ class Mesh:
         (folder / "policy.toml").write_text('[service."echo.Echo"]\ntimeout = "2s"\n')
         since = time.time()
         command = [qmesh, "policy", "apply", "policy.toml", "--data-dir", "data", "--node", self.nodes[0].name]
-        subprocess.run(command, cwd=folder, stdout=subprocess.DEVNULL, timeout=PATIENCE, check=True)
+        run(*command, cwd=folder, timeout=PATIENCE)
         self.converge(time.time(), stable=0.5)
         times = [node.policy_at for node in self.nodes if node.policy_at]
-        check(len(times) == len(self.nodes), f"only {len(times)} nodes have logged the policy")
+        assert len(times) == len(self.nodes), f"only {len(times)} nodes have logged the policy"
         return round(max(times) - since, 3)
 
     def overload(self, seconds: float) -> None:
         self.phase = "overload"
-        with ExitStack() as hogs:
+        with Processes() as hogs:
             for _ in range(HOGS_PER_CORE * len(os.sched_getaffinity(0)) if seconds else 0):
-                start(hogs, ["sh", "-c", "while :; do :; done"])
+                start(hogs, "hog", "sh", "-c", "while :; do :; done")
             time.sleep(seconds)
         self.converge(time.time(), stable=2)
 
@@ -163,40 +156,40 @@ def send(nodes: Iterable[Node], sent: signal.Signals) -> None:
 
 
 def measure(args: argparse.Namespace, size: int) -> dict[str, Any]:
-    with ExitStack() as stack:
-        folder, mesh = Path(stack.enter_context(tempfile.TemporaryDirectory())), Mesh()
+    with Processes() as processes:
+        folder, members = processes.folder, Members()
         command = [args.qmesh, "serve", "echo.Echo", "--data-dir", str(folder / "data"), "--log-format", "json"]
         command += [f"--{flag}={value}" for flag in ("preset", "gossip") if (value := getattr(args, flag))]
         for number in range(size):
-            mesh.nodes.append(Node(stack, command, folder / f"node-{number}.log"))
+            members.nodes.append(Node(processes, command, f"node-{number}"))
             # The first node creates the CA.
-            while not mesh.nodes[0].has_started:
+            while not members.nodes[0].has_started:
                 time.sleep(0.05)
-                mesh.read_logs()
-        figures: dict[str, Any] = {"nodes": size, "join_s": mesh.converge(time.time(), stable=3)}
+                members.read_logs()
+        figures: dict[str, Any] = {"nodes": size, "join_s": members.converge(time.time(), stable=3)}
 
-        mesh.phase = "other"
+        members.phase = "other"
         time.sleep(args.settle)
-        figures["policy_s"] = mesh.apply_policy(os.path.abspath(args.qmesh), folder)
-        stopped, figures["silent_s"] = mesh.detect(signal.SIGSTOP, stable=0)
+        figures["policy_s"] = members.apply_policy(args.qmesh, folder)
+        stopped, figures["silent_s"] = members.detect(signal.SIGSTOP, stable=0)
         stopped.process.send_signal(signal.SIGCONT)
-        mesh.nodes.append(stopped)
-        mesh.converge(time.time(), stable=1)
-        mesh.overload(args.overload)
-        figures["recover_s"] = mesh.take_turns(args.overload)
+        members.nodes.append(stopped)
+        members.converge(time.time(), stable=1)
+        members.overload(args.overload)
+        figures["recover_s"] = members.take_turns(args.overload)
 
-        mesh.phase = "other"
+        members.phase = "other"
         time.sleep(args.settle)
-        figures["cpu_ms_per_s"] = mesh.idle_cpu(args.measure)
-        figures["memory_mib"] = round(sum(node.resident_mib() for node in mesh.nodes) / size, 1)
+        figures["cpu_ms_per_s"] = members.idle_cpu(args.measure)
+        figures["memory_mib"] = round(sum(node.resident_mib() for node in members.nodes) / size, 1)
         # Late reports must not bring the killed node back.
-        _, figures["kill_s"] = mesh.detect(signal.SIGKILL, stable=3)
-        return {**figures, "false_alarms": {phase: mesh.false_alarms[phase] for phase in PHASES}}
+        _, figures["kill_s"] = members.detect(signal.SIGKILL, stable=3)
+        return {**figures, "false_alarms": {phase: members.false_alarms[phase] for phase in PHASES}}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("qmesh", help="the binary to measure")
+    parser.add_argument("qmesh", type=os.path.abspath, help="the binary to measure")
     parser.add_argument("--nodes", default=[10, 30, 60, 70, 100, 200], type=lambda text: [int(size) for size in text.split(",")], help="the sizes")
     parser.add_argument("--preset", help="passed to the nodes (default: theirs, which is `lan`)")
     parser.add_argument("--gossip", help="passed to the nodes")
@@ -205,7 +198,8 @@ def main() -> None:
     parser.add_argument("--measure", type=float, default=6, help="seconds of the CPU measurement")
     parser.add_argument("-o", choices=["table", "json"], default="table", dest="output", help="JSON has one line per size")
     args = parser.parse_args()
-    check(min(args.nodes) >= 2 and args.measure > 0, "--nodes must be at least 2, and --measure more than 0")
+    if min(args.nodes) < 2 or args.measure <= 0:
+        parser.error("--nodes must be at least 2, and --measure more than 0")
     if args.output == "table":
         print("| Nodes | Join s | Policy s | Silent s | Recover s | CPU ms/s | Memory MiB | Kill s | False: start, overload, turns, other |")
         print("|---" * 9 + "|")

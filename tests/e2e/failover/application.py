@@ -4,14 +4,13 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bank import ACCOUNTS, LANES, Statement, payment
-from commands import ROOT
-from namespaces import FOLDER, Host, run, wait
+from e2e.failover.bank import ACCOUNTS, LANES, Statement, payment
+from e2e.support.hosts import FOLDER, Host, run_line, wait
+from e2e.support.processes import Process, python, spawn
 
 HERE = Path(__file__).resolve().parent
 BANKS = ("bank-1", "bank-2")
@@ -29,21 +28,22 @@ class Confirmation(NamedTuple):
 class Application:
     def __init__(self) -> None:
         self.host = Host("app", "10.0.100")
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        os.environ.update(PGPASSWORD="change me", PYTHONPATH=str(ROOT / "services/python/src"))
+        self.processes: dict[str, Process] = {}
+        os.environ.update(PGPASSWORD="change me")
         self.host.run("qmesh ca init --mesh bank")
 
-    def spawn(self, name: str, *words: str | Path, output: str = "") -> subprocess.Popen[bytes]:
-        with open(FOLDER / f"{name}.log", "ab") as log, open(FOLDER / f"{output or name}.log", "ab") as printed:
-            self.processes[name] = subprocess.Popen([*self.host.command(""), *words], stdout=printed, stderr=log, start_new_session=True)
+    def spawn(self, name: str, *words: str, output: str = "") -> Process:
+        with open(FOLDER / f"{output or name}.log", "ab") as printed:
+            command = ["setsid", *self.host.command(""), *words]
+            self.processes[name] = spawn(FOLDER / f"{name}.log", *command, stdout=printed.fileno())
         return self.processes[name]
 
-    def launch(self, name: str, url: str, *flags: str) -> subprocess.Popen[bytes]:
+    def launch(self, name: str, url: str, *flags: str) -> Process:
         """Starts a mailbox node if the name begins with `post`, and otherwise a bank."""
         if name.startswith("post"):
             return self.spawn(name, "qmesh", "mailbox", "serve", f"--name={name}", f"--postgres={url}", "--owner=*=*", "--on-stop=keep", *flags)
         console = [f"--console={CONSOLE}"] if name == BANKS[0] else []
-        return self.spawn(name, sys.executable, HERE / "bank.py", f"--name={name}", f"--state-store={url}", "--with=maps", *console, *flags)
+        return self.spawn(name, *python("e2e.failover.bank"), f"--name={name}", f"--state-store={url}", "--with=maps", *console, *flags)
 
     def start(self, url: str, *flags: str, names: tuple[str, ...] = NODES) -> None:
         for name in names:
@@ -80,7 +80,7 @@ class Application:
 
     def forget_stores(self) -> None:
         """Makes the stopped nodes new ones, which need not accept another store."""
-        run(f"rm -rf {FOLDER / self.host.name}/.qmesh/nodes")
+        run_line(f"rm -rf {FOLDER / self.host.name}/.qmesh/nodes")
 
     def kill(self, name: str) -> None:
         """Kills a program and its node."""
@@ -98,7 +98,7 @@ class Application:
 
     def attempt(self, line: str) -> subprocess.CompletedProcess[str]:
         """Runs a `qmesh` command that may fail."""
-        return subprocess.run(self.host.command(f"qmesh {line} -o json"), capture_output=True, text=True, timeout=120)
+        return self.host.attempt(f"qmesh {line} -o json")
 
     def call(self, method: str, key: str, **arguments: object) -> Any:
         return self.host.ask(f"call bank.Account/{method} {json.dumps(arguments, separators=(',', ':'))} --by-key {key}")
@@ -128,7 +128,7 @@ class Load:
     def __init__(self, application: Application) -> None:
         self.application = application
         (FOLDER / "confirmed.log").write_text("")
-        self.process = application.spawn("load", sys.executable, HERE / "load.py", output="confirmed")
+        self.process = application.spawn("load", *python("e2e.failover.load"), output="confirmed")
         self.await_progress()
 
     def confirmations(self) -> list[Confirmation]:

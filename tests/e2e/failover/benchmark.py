@@ -2,13 +2,16 @@
 
 import asyncio
 import contextlib
-import sys
 import threading
 import time
 
-from application import BANKS, HERE, Application
-from namespaces import run
-from servers import Server, url
+import pytest
+
+from e2e.failover.application import BANKS, Application
+from e2e.failover.servers import Server, url
+from e2e.support.processes import python, run
+
+pytestmark = pytest.mark.isolated
 
 BYTES_PER_SECOND = 100_000
 PROXY_PORT = 6432
@@ -40,7 +43,7 @@ class Proxy:
 
 
 def saturate(application: Application, arguments: str) -> str:
-    return run([*application.host.command(sys.executable), str(HERE / "saturate.py"), *arguments.split()])
+    return run(*application.host.command(""), *python("e2e.failover.saturate"), *arguments.split())
 
 
 def test_four_capped_servers_against_one() -> None:

@@ -11,7 +11,8 @@ import sys
 import time
 
 import qmesh
-from bank import LANES, Account, pay, payment
+
+from e2e.failover.bank import LANES, Account, pay, payment
 
 PAUSE_SECONDS = 0.4
 SECONDS_MAX = 900

@@ -8,13 +8,13 @@ import os
 import re
 import shutil
 import signal
-import subprocess
 import time
 from contextlib import suppress
 from pathlib import Path
 
-from namespaces import FOLDER, Host, check, run, wait
-from servers import block
+from e2e.failover.servers import block
+from e2e.support.hosts import FOLDER, Host, run_line, wait
+from e2e.support.processes import attempt, run, spawn
 
 NAMES = ("db1", "db2", "db3")
 # Each server has its own copy of these directories.
@@ -32,10 +32,10 @@ class Member:
     def __init__(self, host: Host, configuration: str) -> None:
         self.host, self.name, self.folder = host, host.name, FOLDER / host.name
         for path, owner in PRIVATE.items():
-            run(f"install -d -o {owner} {self.folder}{path}")
+            run_line(f"install -d -o {owner} {self.folder}{path}")
         for file in ("ca.pem", f"{self.name}.pem", f"{self.name}.key"):
             shutil.copy(file, self.folder)
-        run(self.command(guide("install -D", self.name)))
+        run(*self.command(guide("install -D", self.name)))
         (self.folder / "etc/patroni/config.yml").write_text(configuration)
         (self.folder / "etcd.env").write_text(guide("ETCD_NAME", self.name))
 
@@ -48,8 +48,7 @@ class Member:
         self.start_program("patroni", "exec runuser -u postgres patroni /etc/patroni/config.yml")
 
     def start_program(self, program: str, script: str) -> None:
-        with open(FOLDER / f"{self.name}-{program}.log", "ab") as log:
-            subprocess.Popen(self.command(script), stdout=log, stderr=log)
+        spawn(FOLDER / f"{self.name}-{program}.log", *self.command(script))
 
     def kill(self) -> None:
         # Stopped first, so that no process reacts to the death of another.
@@ -65,7 +64,7 @@ class Member:
     def sql(self, script: str) -> str:
         """The output of a script, which is empty while the server is down."""
         psql = ["runuser", "-u", "postgres", "--", "psql", "-XAtq", "-h", f"{self.folder}/var/run/postgresql"]
-        return subprocess.run(psql, input=script, capture_output=True, text=True, timeout=60).stdout.strip()
+        return attempt(*psql, stdin=script.encode(), timeout=60).stdout.strip()
 
     def is_primary(self) -> bool:
         return self.sql("SELECT pg_is_in_recovery()") == "f"
@@ -76,13 +75,13 @@ class Member:
 
 class Cluster:
     def __init__(self, synchronous: bool = True) -> None:
-        check(shutil.which("patroni") and shutil.which("etcd"), "install the packages of docs/operate/failover.md")
+        assert shutil.which("patroni") and shutil.which("etcd"), "install the packages of docs/operate/failover.md"
         self.synchronous, self.url = synchronous, guide("postgres://").strip()
         hosts = [Host(name, f"10.0.{number}") for number, name in enumerate(NAMES, 1)]
         Path("hosts").write_text("127.0.0.1 localhost\n" + "".join(f"{host.ip} {host.name}.example\n" for host in hosts))
-        run("mount --bind hosts /etc/hosts")
+        run_line("mount --bind hosts /etc/hosts")
         Path("/run/postgresql").mkdir()
-        run(["sh", "-ec", guide("certify()")])
+        run("sh", "-ec", guide("certify()"))
         self.members = [Member(host, self.configuration(host.name)) for host in hosts]
         for member in self.members:
             member.start()
@@ -96,14 +95,14 @@ class Cluster:
         """Waits for a primary with two streaming standbys, and returns it."""
         states = "async\nsync" if self.synchronous else "async\nasync"
         streaming = "SELECT sync_state FROM pg_stat_replication WHERE state = 'streaming' AND application_name LIKE 'db_' ORDER BY 1"
-        wait("a primary has two standbys", lambda: any(member.sql(streaming) == states for member in self.members), 120)
+        wait("a primary has two standbys", lambda: any(member.sql(streaming) == states for member in self.members), seconds=120)
         (primary,) = filter(Member.is_primary, self.members)
         if self.synchronous:
             wait("Patroni knows the synchronous standby", lambda: "Sync Standby" in self.roles(primary))
         return primary
 
     def roles(self, asked: Member) -> dict[str, str]:
-        return {member["Role"]: member["Member"] for member in json.loads(run(asked.control_command("list --format json")))}
+        return {member["Role"]: member["Member"] for member in json.loads(run(*asked.control_command("list --format json")))}
 
     def others(self, member: Member) -> list[Member]:
         return [other for other in self.members if other is not member]
@@ -116,5 +115,5 @@ class Cluster:
             times.append(time.monotonic())
             return any(member.is_primary() for member in self.others(former))
 
-        wait("a standby is promoted", is_promoted, 90)
+        wait("a standby is promoted", is_promoted, seconds=90)
         return times[-2]

@@ -1,6 +1,6 @@
 """Writes each account once, with an idempotency key. Then rewrites random ones for a time, and prints the calls per second.
 
-    saturate.py ACCOUNTS NOTE_BYTES [SECONDS]
+    python -m e2e.failover.saturate ACCOUNTS NOTE_BYTES [SECONDS]
 """
 
 import asyncio
@@ -10,7 +10,8 @@ import sys
 import time
 
 import qmesh
-from bank import Account
+
+from e2e.failover.bank import Account
 
 CALLERS = 64
 WARM_UP_SECONDS = 3

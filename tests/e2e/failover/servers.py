@@ -2,11 +2,12 @@
 
 import os
 import signal
-import subprocess
 from pathlib import Path
 
-from commands import PIECE, ROOT
-from namespaces import FOLDER, Host, run, wait
+from e2e.manual.commands import PIECE
+from e2e.support.hosts import FOLDER, Host, run_line, wait
+from e2e.support.paths import ROOT
+from e2e.support.processes import run, spawn
 
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), key=lambda path: float(path.parent.name))
 # The path on the server's own host. The Unix socket is in its parent.
@@ -20,7 +21,7 @@ class Server:
     def __init__(self, number: int) -> None:
         self.host = Host(f"db{number}", f"10.0.{number}")
         self.data = FOLDER / self.host.name / "database"
-        run(f"chown postgres {self.data.parent}")
+        run_line(f"chown postgres {self.data.parent}")
 
     def create(self, *databases: str) -> "Server":
         self.run_logged([*self.host.command("bash"), str(ROOT / "tests/e2e/manual/postgres.sh"), self.host.ip])
@@ -43,11 +44,10 @@ class Server:
         return [*self.host.command("runuser -u postgres -- env PGHOST=/mnt"), f"PATH={PROGRAMS}:{os.environ['PATH']}", *words]
 
     def run_logged(self, command: list[str]) -> None:
-        with open(FOLDER / f"{self.host.name}.log", "ab") as log:
-            subprocess.run(command, stdout=log, stderr=log, check=True)
+        assert spawn(FOLDER / f"{self.host.name}.log", *command).wait() == 0, command
 
     def sql(self, statement: str, database: str = "postgres") -> list[str]:
-        return run([f"{PROGRAMS}/psql", "-XAtq", "-h", str(self.data.parent), "-U", "postgres", "-d", database, "-c", statement]).splitlines()
+        return run(f"{PROGRAMS}/psql", "-XAtq", "-h", str(self.data.parent), "-U", "postgres", "-d", database, "-c", statement).splitlines()
 
     def databases(self) -> list[str]:
         return self.sql("SELECT datname FROM pg_database WHERE datname LIKE 'shop%' ORDER BY 1")

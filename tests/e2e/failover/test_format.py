@@ -1,7 +1,11 @@
 """Shards as they were first stored. `shards-2` has pg_dump's statements for two of them, with four accounts and four messages."""
 
-from application import HERE, Application
-from servers import Server, url
+import pytest
+
+from e2e.failover.application import HERE, Application
+from e2e.failover.servers import Server, url
+
+pytestmark = pytest.mark.isolated
 
 
 def test_stored_shards_of_format_2_open() -> None:

@@ -4,10 +4,14 @@ import shutil
 import subprocess
 import time
 
-from application import NODES, Application, Load
-from commands import ROOT
-from namespaces import run
-from servers import DATA, PROGRAMS, Server, two_servers, url
+import pytest
+
+from e2e.failover.application import NODES, Application, Load
+from e2e.failover.servers import DATA, PROGRAMS, Server, two_servers, url
+from e2e.support.paths import ROOT
+from e2e.support.processes import attempt, run
+
+pytestmark = pytest.mark.isolated
 
 # Stands in for psql, and kills the script after each statement that it has not seen before. Positions in the log do not count.
 INTERRUPTER = f"""#!/bin/bash
@@ -23,21 +27,21 @@ def move(old: Server, new: Server, *databases: str, environment: tuple[str, ...]
     # The user `postgres` may be unable to read the checkout.
     shutil.copy(ROOT / "examples/deploy/move-shards.sh", new.data.parent)
     script = ["setsid", "--wait", "./move-shards.sh", f"host={old.host.ip} user=postgres", DATA, *databases]
-    return subprocess.run(new.command("env", "PGPASSWORD=change me", *environment, *script), capture_output=True, text=True, timeout=120)
+    return attempt(*new.command("env", "PGPASSWORD=change me", *environment, *script))
 
 
 def interrupting(new: Server) -> tuple[str, ...]:
     psql = new.data.parent / "psql"
     psql.write_text(INTERRUPTER)
     psql.chmod(0o755)
-    run(new.command("touch", "seen"))
+    run(*new.command("touch", "seen"))
     return (f"PATH=/mnt:{PROGRAMS}:/usr/bin",)
 
 
 def is_writable(server: Server, database: str) -> bool:
     """Whether a node could write there."""
     connection = f"host={server.host.ip} user=mail dbname={database} password='change me' target_session_attrs=read-write"
-    return subprocess.run([f"{PROGRAMS}/psql", connection, "-c", ""], capture_output=True).returncode == 0
+    return attempt(f"{PROGRAMS}/psql", connection, "-c", "").returncode == 0
 
 
 def test_the_load_stays_exact_through_kills_and_a_move() -> None:

@@ -8,9 +8,12 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 
 import pytest
-from application import NODES, Application, Load
-from namespaces import FOLDER, cut, heal, wait
-from patroni import Cluster, Member
+
+from e2e.failover.application import NODES, Application, Load
+from e2e.failover.patroni import Cluster, Member
+from e2e.support.hosts import FOLDER, cut, heal, wait
+
+pytestmark = pytest.mark.isolated
 
 RESUMPTION_SECONDS_MAX = 15
 UNSAFE = "store_replication_unsafe"

@@ -6,10 +6,14 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
-from application import Application
-from commands import ROOT
-from namespaces import run, wait
-from servers import PROGRAMS, Server, block, url
+
+from e2e.failover.application import Application
+from e2e.failover.servers import PROGRAMS, Server, block, url
+from e2e.support.hosts import wait
+from e2e.support.paths import ROOT
+from e2e.support.processes import run
+
+pytestmark = pytest.mark.isolated
 
 NAMES = ("bank-1", "post")
 KEYS = [f"key-{number}" for number in range(8)]
@@ -33,7 +37,7 @@ def refused(application: Application, store: str, why: str) -> str:
     starts = {name: len(application.log(name)) for name in NAMES}
     for name in NAMES:
         application.launch(name, store)
-    wait(f"the nodes say `{why}`", lambda: all(why in application.log(name)[starts[name] :] for name in NAMES), 20)
+    wait(f"the nodes say `{why}`", lambda: all(why in application.log(name)[starts[name] :] for name in NAMES), seconds=20)
     assert not any(map(application.is_ready, NAMES))
     application.kill_all()
     return application.log(NAMES[0])[starts[NAMES[0]] :]
@@ -83,11 +87,11 @@ def test_a_fork_and_an_older_copy_are_refused() -> None:
     first, second = Server(1).create("shop_0", "shop_1"), Server(2).create()
     application, shards = Application(), url(first, second, shards=2)
     use(application, shards)
-    run([f"{PROGRAMS}/pg_dump", "-h", str(first.data.parent), "-U", "postgres", "--create", "-f", "shard.sql", "shop_1"])
+    run(f"{PROGRAMS}/pg_dump", "-h", str(first.data.parent), "-U", "postgres", "--create", "-f", "shard.sql", "shop_1")
     time.sleep(HEARTBEATS_SECONDS)
     application.stop()
 
-    run([f"{PROGRAMS}/psql", "-h", str(second.data.parent), "-U", "postgres", "-f", "shard.sql"])
+    run(f"{PROGRAMS}/psql", "-h", str(second.data.parent), "-U", "postgres", "-f", "shard.sql")
     refused(application, shards, "the shard is forked")
 
     first.sql("DROP DATABASE shop_1 WITH (FORCE)")
@@ -122,4 +126,4 @@ def test_a_refused_import_leaves_the_service_running() -> None:
     # The invalid line arrives while the import has paused the service.
     command = "(head -n 1 accounts.jsonl; sleep 3; echo cut) | qmesh state import bank.Account - --replace"
     assert application.spawn("import", "sh", "-c", command).wait() == 2, application.log("import")
-    wait("the service resumes", lambda: application.attempt(f"call bank.Account/statement --by-key {KEYS[0]}").returncode == 0, 10)
+    wait("the service resumes", lambda: application.attempt(f"call bank.Account/statement --by-key {KEYS[0]}").returncode == 0, seconds=10)

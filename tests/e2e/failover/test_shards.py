@@ -8,9 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import pytest
-from application import BANKS, CONSOLE, NODES, Application
-from namespaces import run, wait
-from servers import Server, two_servers, url
+
+from e2e.failover.application import BANKS, CONSOLE, NODES, Application
+from e2e.failover.servers import Server, two_servers, url
+from e2e.support.hosts import wait
+from e2e.support.processes import run
+
+pytestmark = pytest.mark.isolated
 
 KEYS = [f"key-{number:02}" for number in range(24)]
 MAILBOXES = [f"letters-{number}" for number in range(8)]
@@ -34,7 +38,7 @@ def console_page(application: Application) -> Any:
     """The view that the console shows for the accounts."""
     call = {"node": BANKS[0], "service": "state.bank.Account", "method": "inspect", "arguments": {"request": {"path": [], "search": "", "after": {}}}}
     query = json.dumps({"call_each": {"timeout_ms": 5000, "calls": [call]}})
-    (reply,) = json.loads(run([*application.host.command(f"curl --silent --noproxy * http://{CONSOLE}/api/ask --json"), query]))["each"]
+    (reply,) = json.loads(run(*application.host.command(f"curl --silent --noproxy * http://{CONSOLE}/api/ask --json"), query))["each"]
     return reply["value"]
 
 
@@ -119,7 +123,7 @@ def test_the_other_server_answers_while_one_is_frozen(shard: int) -> None:
             transfers += 1
             assert all(map(application.is_ready, BANKS)), application.findings()
             time.sleep(0.5)
-        wait("the outbox delivers", lambda: application.call("statement", payee)["cents"] == 1 + transfers, 5)
+        wait("the outbox delivers", lambda: application.call("statement", payee)["cents"] == 1 + transfers, seconds=5)
         assert all(command.result().returncode != 0 for command in (*incomplete, waiting))
         assert page.result()["tables"] == [] and "The store fails" in page.result()["notes"][0]["text"]
     findings = application.findings()

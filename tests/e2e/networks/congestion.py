@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Benchmarks one download through a `wan` tunnel with each congestion controller, compared with plain TCP.
 
-    [MEGABITS=20] congestion.py QMESH [SCENARIO...]
+    [MEGABITS=20] python -m e2e.networks.congestion QMESH [SCENARIO...]
 
 The link has a round trip of 50 ms. The kernel needs BBR.
 """
@@ -10,9 +9,9 @@ import json
 import os
 import time
 
-from downloads import FORWARDED, SERVER, Download, found, serve, server_name, tunnel, wait_for_path
-from links import delay, limit
-from namespaces import Host, main, run
+from e2e.networks.downloads import FORWARDED, SERVER, Download, found, serve, server_name, tunnel, wait_for_path
+from e2e.support.hosts import Host, run_line, run_scenarios
+from e2e.support.links import delay, limit
 
 MEGABITS = float(os.environ.get("MEGABITS", "20"))
 SECONDS = 10
@@ -22,7 +21,7 @@ def measure(name: str, host: Host, address: tuple[str, int]) -> float:
     """Prints the download rate, the drops at the full queue, and the time to open a new connection during the download."""
 
     def packets() -> tuple[int, int]:
-        queue = json.loads(run(f"tc -s -j qdisc show dev {host.device}"))[0]
+        queue = json.loads(run_line(f"tc -s -j qdisc show dev {host.device}"))[0]
         return queue["packets"], queue["drops"]
 
     before, began, download = packets(), time.monotonic(), Download(host, address)
@@ -67,4 +66,4 @@ def lossless() -> None:
 
 
 if __name__ == "__main__":
-    main(lossy, lossless)
+    run_scenarios(lossy, lossless)

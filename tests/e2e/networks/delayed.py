@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Runs a command in a private network namespace whose loopback has a round-trip time. Requires root and iproute2.
 
-    delayed.py MILLISECONDS COMMAND...
+    python -m e2e.networks.delayed MILLISECONDS COMMAND...
 
 Afterwards it prints the measured round trip, and whether the process that delays the packets may have limited the command.
 """
@@ -15,8 +14,9 @@ import sys
 import time
 from pathlib import Path
 
-from links import delay_loopback
-from namespaces import INSIDE, run
+from e2e.support.hosts import run_line
+from e2e.support.isolation import isolate_program
+from e2e.support.links import delay_loopback
 
 SAMPLE_SECONDS = 0.25
 # The delay process may be a bottleneck if it uses more than this fraction of a core within one sample.
@@ -53,14 +53,13 @@ def busiest(process: int, command: subprocess.Popen[bytes]) -> float:
 
 
 def inside(milliseconds: float, arguments: list[str]) -> int:
-    run("ip link set lo up")
     delay = delay_loopback(milliseconds / 1000)
     # With real-time priority, packets are on time even if the command occupies all cores.
     os.sched_setscheduler(delay, os.SCHED_FIFO, os.sched_param(1))
     round_trip = measure_round_trip()
     command = subprocess.Popen(arguments)
     peak = busiest(delay, command)
-    dropped = json.loads(run("ip -s -j link show delay"))[0]["stats64"]["tx"]["dropped"]
+    dropped = json.loads(run_line("ip -s -j link show delay"))[0]["stats64"]["tx"]["dropped"]
     print(f"\nThe idle round trip was {round_trip:.2f} ms. The delay process used up to {peak:.0%} of a core and dropped {dropped} packets.", file=sys.stderr)
     if peak > BUSY_MAX or dropped:
         print("THE DELAY PROCESS MAY HAVE LIMITED THE RESULTS.", file=sys.stderr)
@@ -70,7 +69,5 @@ def inside(milliseconds: float, arguments: list[str]) -> int:
 if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit(__doc__)
-    if sys.argv[1] == INSIDE:
-        sys.exit(inside(float(sys.argv[2]), sys.argv[3:]))
-    unshare = ["unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
-    os.execvp(unshare[0], [*unshare, sys.executable, "-B", sys.argv[0], INSIDE, *sys.argv[1:]])
+    isolate_program()
+    sys.exit(inside(float(sys.argv[1]), sys.argv[2:]))

@@ -1,6 +1,5 @@
 """A plain TCP server and its clients on hosts in namespaces, and a tunnel between them."""
 
-import ctypes
 import resource
 import socket
 import subprocess
@@ -8,7 +7,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
-from namespaces import Host, check, wait
+from e2e.support.hosts import Host, enter, wait
 
 SERVER = 9000
 FORWARDED = ("127.0.0.1", 9001)
@@ -21,8 +20,7 @@ def socket_on(host: Host) -> socket.socket:
     """Creates a socket on a host. A socket stays in the namespace of the thread that created it."""
 
     def make() -> socket.socket:
-        with open(f"/run/netns/{host.name}") as namespace:
-            check(ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0, f"cannot enter {host.name}")
+        enter(host.name)
         return socket.socket()
 
     with ThreadPoolExecutor(1) as thread:
@@ -84,7 +82,7 @@ class Download(threading.Thread):
                 self.bytes += len(chunk)
 
     def stop(self) -> None:
-        check(self.is_alive(), "a download has broken")
+        assert self.is_alive(), "a download has broken"
         self.is_wanted = False
         self.join()
 

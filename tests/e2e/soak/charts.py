@@ -4,7 +4,7 @@ import math
 from collections import Counter
 from pathlib import Path
 
-from ledger import Ledger
+from e2e.soak.ledger import Ledger
 
 LEFT, WIDTH, RIGHT, TOP = 120, 620, 160, 60
 BLUE, ORANGE, RED, GRAY = "#2a6fbb", "#d9822b", "#c0392b", "#667085"

@@ -7,9 +7,10 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from cluster import GATEWAY_PORT
-from ledger import record
 from websockets.exceptions import WebSocketException
+
+from e2e.soak.cluster import GATEWAY_PORT
+from e2e.soak.ledger import record
 
 # Less than the retention, so that each repeat is recognized.
 REPEAT_SECONDS = 120

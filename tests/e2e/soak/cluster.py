@@ -1,6 +1,5 @@
 """Five hosts with their nodes, and PostgreSQL on the router between them."""
 
-import ctypes
 import itertools
 import json
 import os
@@ -8,14 +7,14 @@ import shutil
 import subprocess
 import sys
 import urllib.request
-from pathlib import Path
 from typing import Any
 
-import links
-from ledger import output, reporting
-from namespaces import FOLDER, Host, check, run, wait
+from e2e.soak.ledger import output, reporting
+from e2e.support import links
+from e2e.support.hosts import FOLDER, Host, run_line, wait
+from e2e.support.paths import ROOT
+from e2e.support.processes import run, spawn, stop
 
-HERE = Path(__file__).resolve().parent
 DATABASE = f"postgres://mail@db.example/mail?sslmode=verify-full&sslrootcert={FOLDER}/ca.pem"
 GATEWAY_PORT, FORWARDED_PORT = 8080, 8081
 # How long the mesh remembers ended runs, replies and message ids. Their defaults would outlast the soak.
@@ -27,9 +26,9 @@ NODES = {
     "post": ("be", f"released mailbox serve --postgres {DATABASE} --owner *=* --trust-gateway node/front-* --deduplication {RETENTION_MINUTES}m"),
     "maps": ("ad", "released map serve"),
     "echo": ("de", "released serve echo.Echo"),
-    "web": ("bd", f"qmesh expose http://127.0.0.1:8000 --as web -- {sys.executable} {HERE}/web_server.py"),
+    "web": ("bd", f"qmesh expose http://127.0.0.1:8000 --as web -- {sys.executable} -m e2e.soak.web_server"),
     "forward": ("a", f"qmesh forward web --port {FORWARDED_PORT}"),
-    "worker": ("de", f"{sys.executable} {HERE}/python_worker.py"),
+    "worker": ("de", f"{sys.executable} -m e2e.soak.python_worker"),
 }
 PORTS = itertools.count(4000)
 # The gateways start first.
@@ -49,20 +48,16 @@ class Node:
         if self.folder.exists():
             settings["CERT"] = f"{self.name}/{self.name}.pem"
         environment = os.environ | {f"QMESH_{name}": value for name, value in settings.items()}
-        with open(output() / f"{self.name}.log", "ab") as log:
-            self.process = subprocess.Popen(self.host.command(self.command), env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.process = spawn(output() / f"{self.name}.log", *self.host.command(self.command), env=environment)
         wait(f"{self.name} joins", lambda: self.metrics().get("qmesh_directory_nodes"))
 
     def stop(self) -> None:
-        self.process.terminate()
-        try:
-            check(self.process.wait(60) == 0, f"{self.name} stops with the code {self.process.returncode}")
-        finally:
-            self.process.kill()
+        code = stop(self.process, seconds=60)
+        assert code == 0, f"{self.name} stops with the code {code}"
 
     def report_if_exited(self) -> None:
         with reporting(self.name):
-            check(self.process.poll() is None, "the process has exited")
+            assert self.process.poll() is None, "the process has exited"
 
     def metrics(self, timeout: float = 2) -> dict[str, float]:
         """Returns each metric, summed over its labels, or nothing if the node does not answer."""
@@ -86,9 +81,9 @@ class Cluster:
         self.hosts = {name: Host(name, f"10.0.{number}") for number, name in enumerate("abcde", 1)}
         self.nodes: dict[str, Node] = {}
         links.delay(self.hosts["e"], 0.01)
-        run("sysctl -qw net.ipv4.conf.delay.accept_local=1")  # For the packets of the database.
-        with open(output() / "postgres.log", "wb") as log:
-            subprocess.run(["bash", HERE.parent / "manual/postgres.sh", "10.0.1.1"], stdout=log, stderr=log, check=True)
+        run_line("sysctl -qw net.ipv4.conf.delay.accept_local=1")  # For the packets of the database.
+        postgres = spawn(output() / "postgres.log", "bash", ROOT / "tests/e2e/manual/postgres.sh", "10.0.1.1")
+        assert postgres.wait() == 0, "PostgreSQL does not start; see postgres.log"
         (FOLDER / "released").symlink_to(os.environ["SOAK_RELEASED"])
         os.environ.update(PATH=f"{os.environ['PATH']}:{FOLDER}", PGPASSWORD="change me", QMESH_BINARY=str(shutil.which("qmesh")), no_proxy="*")
         self.hosts["a"].run("released ca init --mesh soak")
@@ -104,17 +99,11 @@ class Cluster:
 
     def attempt(self, line: str) -> subprocess.CompletedProcess[str]:
         """Runs a `qmesh` command that may fail."""
-        return subprocess.run(self.hosts["a"].command(f"qmesh {line} -o json"), capture_output=True, text=True, timeout=120)
+        return self.hosts["a"].attempt(f"qmesh {line} -o json")
 
     def doctor(self) -> Any:
         return json.loads(self.attempt("doctor").stdout)["findings"]
 
 
 def sql(statement: str) -> list[list[str]]:
-    return [row.split("|") for row in run(["psql", "-XAt", "-h", f"{FOLDER}/database", "-U", "mail", "-c", statement]).splitlines()]
-
-
-def enter(host: str) -> None:
-    """Moves the calling thread into the network of a host."""
-    with open(f"/run/netns/{host}") as namespace:
-        check(ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0, f"cannot enter {host}")
+    return [row.split("|") for row in run("psql", "-XAt", "-h", f"{FOLDER}/database", "-U", "mail", "-c", statement).splitlines()]

@@ -5,9 +5,9 @@ import signal
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 
-import links
-from ledger import record
-from namespaces import FOLDER, Host, run
+from e2e.soak.ledger import record
+from e2e.support import links
+from e2e.support.hosts import FOLDER, Host, run_line
 
 Fault = AbstractContextManager[None]
 
@@ -37,7 +37,7 @@ def silent_database(host: Host, peer: Host) -> Fault:
 def slow_link(host: Host, peer: Host) -> Iterator[None]:
     links.limit(host, 0.2)
     yield
-    run(f"tc qdisc del dev {host.device} root")
+    run_line(f"tc qdisc del dev {host.device} root")
 
 
 @contextmanager
@@ -58,15 +58,15 @@ def failing_server(host: Host, peer: Host) -> Iterator[None]:
 
 @contextmanager
 def dropping(*matches: str) -> Iterator[None]:
-    run("nft add table ip fault")
-    run("nft add chain ip fault packets { type filter hook prerouting priority 0 ; }")
+    run_line("nft add table ip fault")
+    run_line("nft add chain ip fault packets { type filter hook prerouting priority 0 ; }")
     for match in matches:
-        run(f"nft add rule ip fault packets iifname != delay {match} counter drop")
+        run_line(f"nft add rule ip fault packets iifname != delay {match} counter drop")
     try:
         yield
     finally:
-        record("dropped", "packets", sum(map(int, re.findall(r"packets (\d+)", run("nft list table ip fault")))))
-        run("nft delete table ip fault")
+        record("dropped", "packets", sum(map(int, re.findall(r"packets (\d+)", run_line("nft list table ip fault")))))
+        run_line("nft delete table ip fault")
 
 
 # Their number is coprime to that of the hosts, so each fault comes to each host in turn.

@@ -65,6 +65,6 @@ def reporting(subject: str) -> Iterator[None]:
     """Turns an error or a failed check into a finding, so that the soak goes on."""
     try:
         yield
-    except (Exception, SystemExit) as error:
+    except Exception as error:
         print(f"{subject}: {error!r}", flush=True)
         record("finding", subject, repr(error))

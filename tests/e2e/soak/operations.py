@@ -4,9 +4,9 @@ import itertools
 import signal
 import time
 
-from cluster import Cluster, Node
-from ledger import reporting
-from namespaces import check, wait
+from e2e.soak.cluster import Cluster, Node
+from e2e.soak.ledger import reporting
+from e2e.support.hosts import wait
 
 VERSIONS = itertools.count(1)
 PROMOTED, ABORTED = 0, 8
@@ -41,7 +41,7 @@ def rollout(cluster: Cluster) -> bool:
         operator.ask("canary abort clock.Clock")
     status = cluster.attempt("canary status --wait --timeout 100s")
     cluster.nodes.pop(stable if status.returncode == PROMOTED else canary).stop()
-    check(status.returncode in (PROMOTED, ABORTED), f"version {version} has no verdict: {status}")
+    assert status.returncode in (PROMOTED, ABORTED), f"version {version} has no verdict: {status}"
     return status.returncode == PROMOTED
 
 

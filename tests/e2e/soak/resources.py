@@ -6,9 +6,9 @@ import re
 from collections import Counter, defaultdict
 from pathlib import Path
 
-from cluster import RETENTION_MINUTES, Cluster, sql
-from ledger import record
-from namespaces import FOLDER
+from e2e.soak.cluster import RETENTION_MINUTES, Cluster, sql
+from e2e.soak.ledger import record
+from e2e.support.hosts import FOLDER
 
 Amounts = dict[str, Counter[str]]
 

@@ -1,6 +1,6 @@
-"""Runs all features together on five hosts, under faults and operations: soak.py QMESH
+"""Runs all features together on five hosts, under faults and operations: python -m e2e.soak.soak QMESH
 
-`tests/long soak` runs this, and sets PYTHONPATH. `durable-node` must be beside QMESH.
+`tests/long soak` runs this. `durable-node` must be beside QMESH.
 
     SOAK_RELEASED  the binary from which the mesh is upgraded
     SOAK_OUTPUT    a new directory for the ledger, the logs and the charts
@@ -15,14 +15,13 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 
-import operations
-import resources
-from cluster import Cluster, enter, sql
-from faults import FAULTS, packet_loss
-from ledger import output, record, reporting
-from namespaces import check, main, wait
-from verdict import judge
-from workloads import WORKLOADS, Workload
+from e2e.soak import operations, resources
+from e2e.soak.cluster import Cluster, sql
+from e2e.soak.faults import FAULTS, packet_loss
+from e2e.soak.ledger import output, record, reporting
+from e2e.soak.verdict import judge
+from e2e.soak.workloads import WORKLOADS, Workload
+from e2e.support.hosts import enter, run_scenarios, wait
 
 SECONDS = float(os.environ.get("SOAK_MINUTES", 60)) * 60
 # Findings and leases outlast their fault by 30 s.
@@ -45,7 +44,7 @@ def soak() -> None:
     record("phase", "calm")
     time.sleep(CALM_SECONDS)
     with reporting("doctor"):
-        check(not (findings := cluster.doctor()), str(findings))
+        assert not (findings := cluster.doctor()), str(findings)
     record("phase", "end")
     STOPPING.set()
     for thread in threads:
@@ -82,7 +81,7 @@ def disturb(cluster: Cluster) -> None:
             break
         next(faults)
     with reporting("rollout"):
-        check(promotions, "no canary was promoted")
+        assert promotions, "no canary was promoted"
 
 
 def inject_faults(cluster: Cluster) -> Iterator[None]:
@@ -114,7 +113,7 @@ def audit(cluster: Cluster, workloads: list[Workload]) -> None:
         node.report_if_exited()
     for log in output().glob("*.log"):
         with reporting(log.name):
-            check("panicked at" not in log.read_text(), "a thread has panicked")
+            assert "panicked at" not in log.read_text(), "a thread has panicked"
 
 
 def drive(workload: Workload) -> None:
@@ -149,4 +148,4 @@ def spawn(work: Callable[..., None], argument: object) -> threading.Thread:
 
 
 if __name__ == "__main__":
-    main(soak)
+    run_scenarios(soak)

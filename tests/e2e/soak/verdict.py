@@ -1,4 +1,4 @@
-"""Judges the ledger of a soak, and draws its charts: verdict.py OUTPUT"""
+"""Judges the ledger of a soak, and draws its charts: python -m e2e.soak.verdict OUTPUT"""
 
 import itertools
 import sys
@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 
-import charts
-from ledger import Entry, Ledger
+from e2e.soak import charts
+from e2e.soak.ledger import Entry, Ledger
 
 # The longest time without a confirmation, in seconds. It covers a fault and an expiring lease.
 STALL_MAX = 90

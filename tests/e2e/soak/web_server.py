@@ -3,7 +3,7 @@
 import os
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from ledger import record
+from e2e.soak.ledger import record
 
 
 class Handler(BaseHTTPRequestHandler):

@@ -5,11 +5,12 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from client import REPEAT_SECONDS, Client
-from cluster import FORWARDED_PORT, GATEWAY_PORT
-from namespaces import check, wait
 from pycrdt import Doc, Text, create_sync_message, create_update_message, handle_sync_message
 from websockets.sync.client import ClientConnection, connect
+
+from e2e.soak.client import REPEAT_SECONDS, Client
+from e2e.soak.cluster import FORWARDED_PORT, GATEWAY_PORT
+from e2e.support.hosts import wait
 
 KEYS = 4
 
@@ -92,14 +93,14 @@ class Workflows(Workload):
         self.repeat("test.Order/Signal", id, "approval", name="approval", value=is_approved)
         expected = "completed" if is_approved and not is_undeliverable else "failed"
         self.sold += number * (expected == "completed")
-        wait(f"the run {id} ends", lambda: self.repeat("test.Order/Status", id)["status"] in ("completed", "failed"), REPEAT_SECONDS)
+        wait(f"the run {id} ends", lambda: self.repeat("test.Order/Status", id)["status"] in ("completed", "failed"), seconds=REPEAT_SECONDS)
         self.compare(f"{id} {expected}", f"{id} {self.repeat('test.Order/Status', id)['status']}")
 
     def audit(self) -> None:
         pieces = {key: int(self.repeat("test.Stock/Pieces", key)) for key in (*self.hosts, "shipped")}
         cents = {key: int(self.repeat("bank.Account/Statement", key)["cents"]) - self.opening_cents for key in (*self.hosts, "shop")}
-        check((pieces[self.host], cents[self.host]) == (-self.sold, -self.sold * self.piece_cents), f"{self.host} has bought {self.sold}: {pieces}, {cents}")
-        check(sum(pieces.values()) == sum(cents.values()) == 0, f"the books do not balance: {pieces}, {cents}")
+        assert (pieces[self.host], cents[self.host]) == (-self.sold, -self.sold * self.piece_cents), f"{self.host} has bought {self.sold}: {pieces}, {cents}"
+        assert sum(pieces.values()) == sum(cents.values()) == 0, f"the books do not balance: {pieces}, {cents}"
 
 
 class Mailboxes(Workload):
@@ -131,13 +132,13 @@ class Workers(Workload):
         self.repeat("mailbox.Messages/Send", mailbox="work", id=id, key=self.host, payload={"text": str(number)})
         self.record("confirmed", id)
         if number % 30 == 0:
-            wait(f"a worker books {id}", lambda: str(number) in self.repeat("soak.Tally/Booked", self.host), REPEAT_SECONDS)
+            wait(f"a worker books {id}", lambda: str(number) in self.repeat("soak.Tally/Booked", self.host), seconds=REPEAT_SECONDS)
 
     def audit(self) -> None:
         booked = [int(number) for number in self.repeat("soak.Tally/Booked", self.host)]
         for number in booked:
             self.record("effect", f"{self.host}{number}")
-        check(booked == sorted(booked), f"the messages of {self.host} are out of order")
+        assert booked == sorted(booked), f"the messages of {self.host} are out of order"
 
 
 class Topics(Workload):

@@ -51,6 +51,20 @@ def run(
     return done.stdout
 
 
+def spawn(
+    log: Path,
+    *command: Word,
+    cwd: Path | None = None,
+    env: Mapping[str, str] | None = None,
+    stdin: int = subprocess.DEVNULL,
+    stdout: int | None = None,
+) -> Process:
+    """Starts a program that the caller, or its PID namespace, ends. `log` gets what `stdout` does not."""
+    with log.open("ab") as file:
+        output = file if stdout is None else stdout
+        return subprocess.Popen(command, stdin=stdin, stdout=output, stderr=file, cwd=cwd, env=env)
+
+
 def stop(process: Process, how: signal.Signals = signal.SIGTERM, seconds: float = 30) -> int:
     """Signals a process, which must exit in time. Returns its exit code."""
     process.send_signal(how)
@@ -97,15 +111,8 @@ class Processes:
         stdout: int | None = None,
     ) -> Process:
         """Starts a program. Its errors go to `log(name)`, and so does its output unless `stdout` is given."""
-        with self.log(name).open("ab") as log:
-            process = subprocess.Popen(
-                command,
-                stdin=stdin,
-                stdout=log if stdout is None else stdout,
-                stderr=log,
-                cwd=cwd or self.folder,
-                env={**self.environment, **(variables or {})},
-            )
+        env = {**self.environment, **(variables or {})}
+        process = spawn(self.log(name), *command, cwd=cwd or self.folder, env=env, stdin=stdin, stdout=stdout)
         self.running.append(process)
         return process
 

@@ -9,14 +9,15 @@ NATIVE is this machine's binary. COMMAND starts the other one in the current dir
 import json
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from failures import LOG_DIRECTORIES, check
+from e2e.support import logs
+from e2e.support.processes import attempt, run, spawn
+from e2e.support.waiting import wait
 
 #: The limit for anything that is expected to happen.
 PATIENCE_SECONDS = 300
@@ -31,18 +32,12 @@ class Platform:
     data_dir: str
 
     def attempt(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            [*self.command, *arguments, "-o", "json"],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            encoding="utf-8",
-            timeout=PATIENCE_SECONDS,
-        )
+        return attempt(*self.command, *arguments, "-o", "json", timeout=PATIENCE_SECONDS)
 
     def run(self, *arguments: str) -> list[Any]:
         """Returns the values that the command prints."""
         ended = self.attempt(*arguments, "--data-dir", self.data_dir)
-        check(ended.returncode == 0, f"{arguments}: exit code {ended.returncode}\n{ended.stderr}")
+        assert ended.returncode == 0, f"{arguments}: exit code {ended.returncode}\n{ended.stderr}"
         return [json.loads(line) for line in ended.stdout.splitlines()]
 
     @contextmanager
@@ -51,13 +46,11 @@ class Platform:
         log = Path(f"{self.data_dir}.log")
         greeting = Path(f"{self.data_dir}-output.log")
         command = [*self.command, *arguments, "--data-dir", self.data_dir, "-o", "json"]
-        with log.open("a") as errors, greeting.open("w") as output:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors)
+        with greeting.open("w") as output:
+            process = spawn(log, *command, stdout=output.fileno())
         try:
-            deadline = time.monotonic() + PATIENCE_SECONDS
-            while not greeting.read_text():
-                check(process.poll() is None and time.monotonic() < deadline, f"{arguments} does not start")
-                time.sleep(0.1)
+            wait(f"{arguments}", lambda: greeting.read_text() or process.poll() is not None, PATIENCE_SECONDS)
+            assert greeting.read_text(), f"{arguments} does not start"
             yield
         finally:
             process.kill()
@@ -71,10 +64,10 @@ class Platform:
 def demo(foreign: Platform) -> None:
     Path("a text.txt").write_bytes("one two twö\r\n".encode() * 3000)
     ended = foreign.attempt("demo", "a text.txt")
-    check(ended.returncode == 0, f"the demo has exit code {ended.returncode}\n{ended.stderr}")
+    assert ended.returncode == 0, f"the demo has exit code {ended.returncode}\n{ended.stderr}"
     report = json.loads(ended.stdout)
-    check(report["verified"] and report["failed"] == 0, f"the demo reports {report}")
-    check("WARN" not in ended.stderr, f"the demo warns:\n{ended.stderr}")
+    assert report["verified"] and report["failed"] == 0, f"the demo reports {report}"
+    assert "WARN" not in ended.stderr, f"the demo warns:\n{ended.stderr}"
     print("the demo verifies its result")
 
 
@@ -84,20 +77,20 @@ def mailbox_through_a_kill(foreign: Platform, native: Platform) -> None:
     with foreign.node(*serve):
         for number, text in enumerate(texts):
             foreign.run("mailbox", "send", "ada", text, "--id", str(number))
-        check(foreign.take("ada", "--max", "2") == texts[:2], "the first messages differ")
+        assert foreign.take("ada", "--max", "2") == texts[:2], "the first messages differ"
         foreign.run("mailbox", "send", "bob", "last")
     with foreign.node(*serve):
         [repeated] = foreign.run("mailbox", "send", "ada", texts[0], "--id", "0")
-        check(repeated["is_repeat"], "the kill has lost an id")
-        check(foreign.take("ada") == texts[2:], "the kill has lost or repeated a message")
+        assert repeated["is_repeat"], "the kill has lost an id"
+        assert foreign.take("ada") == texts[2:], "the kill has lost or repeated a message"
     with Platform(native.command, foreign.data_dir).node(*serve):
-        check(foreign.take("bob") == ["last"], "the native node cannot read the other's store")
+        assert foreign.take("bob") == ["last"], "the native node cannot read the other's store"
     print("a mailbox survives a kill, and a native node opens its store")
 
 
 def mixed_mesh(foreign: Platform, native: Platform) -> None:
     """Leaves the nodes only QUIC, since a fallback would hide a broken UDP socket."""
-    subprocess.run(["nft", "--file", "-"], input=NO_TCP, text=True, check=True)
+    run("nft", "--file", "-", stdin=NO_TCP.encode())
     Path(foreign.data_dir).mkdir()
     hiding_socket = [
         "unshare",
@@ -120,17 +113,16 @@ def mixed_mesh(foreign: Platform, native: Platform) -> None:
             [reply] = foreign.run(
                 "call", "echo.Echo/Say", json.dumps({"text": text}, ensure_ascii=False), *via_foreign
             )
-            check(reply == text, "the echo differs")
+            assert reply == text, "the echo differs"
             native.run("mailbox", "send", "ada", text)
-            check(native.take("ada") == [text], "the message differs")
+            assert native.take("ada") == [text], "the message differs"
     events = [json.loads(line)["fields"] for line in Path("native.log").read_text().splitlines()]
     paths = {event["path"] for event in events if event["message"] == "session_up"}
-    check(paths == {"quic"}, f"the sessions use {paths}")
+    assert paths == {"quic"}, f"the sessions use {paths}"
     print("it forms one mesh with a native node")
 
 
 def main() -> None:
-    LOG_DIRECTORIES.append(Path.cwd())
     native = Platform([sys.argv[1]], "native")
     command = sys.argv[2:]
     mailbox_through_a_kill(Platform(command, "mail data"), native)
@@ -139,4 +131,5 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    with logs.watching(Path.cwd()):
+        main()

@@ -1,13 +1,13 @@
-#!/usr/bin/env python3
-"""A mesh that loses its first host, and hosts that discover their own addresses.
-
-    lost_seed.py QMESH [SCENARIO...]
-"""
+"""A mesh that loses its first host, and hosts that discover their own addresses."""
 
 import subprocess
 import time
 
-from namespaces import Host, check, cut, heal, main, wait
+import pytest
+
+from e2e.support.hosts import Host, cut, heal, wait
+
+pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router", "gossip")]
 
 LISTEN = "--listen 0.0.0.0:4433"
 
@@ -18,7 +18,7 @@ def found(host: Host) -> subprocess.Popen[bytes]:
     return host.start(f"serve echo.Echo --name {host.name} {LISTEN}")
 
 
-def without_the_first_host() -> None:
+def test_without_the_first_host() -> None:
     a, b, c = Host("a", "10.0.1"), Host("b", "10.0.2"), Host("c", "10.0.3")
     first = found(a)
     b.join(a)
@@ -42,11 +42,11 @@ def without_the_first_host() -> None:
     b.start(f"serve echo.Echo {LISTEN}")
     c.start(f"serve clock.Clock {LISTEN}")
     restarted = wait("the restarted nodes find each other", is_whole)
-    check(b.ask('call clock.Clock/Wait {"millis":1}')["node"] == "c", "c does not answer")
+    assert b.ask('call clock.Clock/Wait {"millis":1}')["node"] == "c", "c does not answer"
     print(f"without its first host, a mesh re-forms {healed:.1f} s after a partition, and {restarted:.1f} s after a restart")
 
 
-def changed_address() -> None:
+def test_changed_address() -> None:
     a, b = Host("a", "10.0.1"), Host("b", "10.0.2")
     found(a)
     b.join(a)
@@ -60,7 +60,7 @@ def changed_address() -> None:
         for change in (f"addr del {old}/24 dev eth0", f"addr add {new}/24 dev eth0", "route replace default via 10.0.2.1"):
             b.run(f"ip {change}")
         wait("b announces its new address", lambda: shown() == [f"quic://{new}:4433", f"tcp://{new}:4433"])
-        check(a.ask('call clock.Clock/Wait {"millis":1}')["node"] == "b", "b does not answer")
+        assert a.ask('call clock.Clock/Wait {"millis":1}')["node"] == "b", "b does not answer"
         node.terminate()
         node.wait()
         wait("b leaves", lambda: not shown())
@@ -70,14 +70,10 @@ def changed_address() -> None:
     print("a node announces the new address of its host")
 
 
-def several_interfaces() -> None:
+def test_several_interfaces() -> None:
     a = Host("a", "10.0.1")
     Host("b", "10.0.2", router=a)
     wait("the second link is up", lambda: "state UP" in a.run("ip link show to-b"))
     code = a.spawn(f"qmesh serve echo.Echo {LISTEN}").wait(60)
-    check(code == 1 and "--advertise" in a.log(), "a node with two interfaces does not ask for its address")
+    assert code == 1 and "--advertise" in a.log(), "a node with two interfaces does not ask for its address"
     print("with two interfaces, a node asks for --advertise")
-
-
-if __name__ == "__main__":
-    main(without_the_first_host, changed_address, several_interfaces, at_once=True)

@@ -1,7 +1,4 @@
-#!/usr/bin/env python3
 """Runs a mesh through two years of renewals and one replacement of its root CA, under calls that must all succeed.
-
-    years.py QMESH
 
 libfaketime moves the wall clock of all processes, and leaves their timers alone. After each step, SIGHUP stands in for
 the hourly check of the certificates. Every way to get a certificate has a member:
@@ -19,17 +16,19 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from failures import LOG_DIRECTORIES, check, fail
-from ports import free_port
+import pytest
+
+from e2e.support.mesh import Node
+from e2e.support.paths import QMESH
+from e2e.support.ports import free_port
+from e2e.support.processes import Process, Processes, attempt, stop
+from e2e.support.waiting import wait_for_value
 
 DAY = 86_400
 STEP_DAYS = 15
@@ -38,18 +37,19 @@ GARAGE_STOPS, ROTATION_BEGINS, GARAGE_STARTS, ROTATION_ENDS = 360, 375, 390, 405
 PATIENCE = 60
 
 
-class Mesh:
+class Hosts(Processes):
     """Hosts in subdirectories of one directory, which share a wall clock."""
 
-    def __init__(self, qmesh: str, folder: Path) -> None:
-        self.qmesh, self.folder, self.day = qmesh, folder, 0
-        self.nodes: dict[str, subprocess.Popen[bytes]] = {}
+    def __init__(self) -> None:
+        super().__init__()
+        self.day = 0
+        self.nodes: dict[str, Process] = {}
         self.ports: dict[str, int] = {}
         libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
-        check(libraries, "libfaketime is not installed")
+        assert libraries, "libfaketime is not installed"
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("QMESH_")} | {
             "LD_PRELOAD": libraries[0],
-            "FAKETIME_TIMESTAMP_FILE": str(folder / "clock"),
+            "FAKETIME_TIMESTAMP_FILE": str(self.folder / "clock"),
             "FAKETIME_NO_CACHE": "1",
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
         }
@@ -67,12 +67,11 @@ class Mesh:
         return self.folder / name
 
     def attempt(self, host: str, *words: str) -> subprocess.CompletedProcess[str]:
-        command = [self.qmesh, *words, "-o", "json"]
-        return subprocess.run(command, cwd=self.host(host), env=self.environment, capture_output=True, text=True, timeout=PATIENCE)
+        return attempt(QMESH, *words, "-o", "json", cwd=self.host(host), env=self.environment, timeout=PATIENCE)
 
     def run(self, host: str, *words: str) -> Any:
         done = self.attempt(host, *words)
-        check(done.returncode == 0, f"day {self.day}: {host}: qmesh {' '.join(words)}: {done.stdout}{done.stderr}")
+        assert done.returncode == 0, f"day {self.day}: {host}: qmesh {' '.join(words)}: {done.stdout}{done.stderr}"
         return json.loads(done.stdout)
 
     def join(self, name: str, inviter: str, *flags: str) -> None:
@@ -81,20 +80,16 @@ class Mesh:
     def address(self, name: str) -> str:
         return f"127.0.0.1:{self.ports[name]}"
 
-    def start(self, name: str, *words: str) -> None:
+    def serve(self, name: str, *words: str) -> None:
         self.ports.setdefault(name, free_port())
-        command = [self.qmesh, *words, "--listen", self.address(name), "-o", "json"]
-        with open(self.folder / f"{name}.log", "ab") as log:
-            node = subprocess.Popen(command, cwd=self.host(name), env=self.environment, stdout=subprocess.PIPE, stderr=log)
-        self.nodes[name] = node
-        check(node.stdout and node.stdout.readline(), f"{name} did not start")
+        command = [*words, "--listen", self.address(name), "-o", "json"]
+        process = self.start(name, QMESH, *command, cwd=self.host(name), stdout=subprocess.PIPE)
+        self.nodes[name] = Node(process, self.log(name)).process
 
     def stop(self, name: str) -> None:
         node = self.nodes.pop(name)
-        node.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
-            node.wait(10)
-        node.kill()
+            stop(node, seconds=10)
         node.communicate()
 
     def stop_all(self) -> None:
@@ -103,11 +98,7 @@ class Mesh:
 
     def wait(self, pending: Callable[[], object]) -> None:
         """Waits until `pending` returns nothing."""
-        end = time.monotonic() + PATIENCE
-        while left := pending():
-            if time.monotonic() > end:
-                fail(f"day {self.day}: still waiting for {left}")
-            time.sleep(0.05)
+        wait_for_value(f"day {self.day}", pending, lambda left: not left, PATIENCE)
 
     def missing_nodes(self) -> set[str]:
         return set(self.nodes) - {node["name"] for node in self.run("cellar", "nodes") if node["state"] == "ready"}
@@ -141,37 +132,43 @@ class Caller(threading.Thread):
             self.calls += 1
 
 
-def start_intermediate(mesh: Mesh) -> None:
+@pytest.fixture
+def mesh() -> Iterator[Hosts]:
+    with Hosts() as hosts:
+        yield hosts
+
+
+def start_intermediate(mesh: Hosts) -> None:
     mesh.join("attic", "cellar")
     mesh.run("cellar", "ca", "delegate", "attic", "--out", "delegated")
     shutil.copytree(mesh.host("cellar") / "delegated", mesh.host("attic") / ".qmesh/authority", dirs_exist_ok=True)
-    mesh.start("attic", "serve", "echo.Echo")
+    mesh.serve("attic", "serve", "echo.Echo")
 
 
-def build(mesh: Mesh, gateway: int) -> None:
+def build(mesh: Hosts, gateway: int) -> None:
     mesh.run("cellar", "ca", "init", "--mesh", "home")
-    mesh.start("cellar", "serve", "clock.Clock", "--name", "cellar")
+    mesh.serve("cellar", "serve", "clock.Clock", "--name", "cellar")
     for name in ("porch", "garage"):
         mesh.join(name, "cellar")
     start_intermediate(mesh)
     mesh.join("loft", "attic")
-    mesh.start("loft", "serve", "echo.Echo")
+    mesh.serve("loft", "serve", "echo.Echo")
     mesh.run("cellar", "ca", "issue", "shed", "--out", str(mesh.host("shed")))
-    mesh.start("shed", "serve", "echo.Echo", "--cert", "shed.pem", "--seed", mesh.address("cellar"))
-    mesh.start("garage", "serve", "clock.Clock")
-    mesh.start("porch", "gateway", str(gateway), "--without-proof", "anonymous", "--gateway-allow", "*")
+    mesh.serve("shed", "serve", "echo.Echo", "--cert", "shed.pem", "--seed", mesh.address("cellar"))
+    mesh.serve("garage", "serve", "clock.Clock")
+    mesh.serve("porch", "gateway", str(gateway), "--without-proof", "anonymous", "--gateway-allow", "*")
     mesh.join("ops", "attic", "--client")
     mesh.run("cellar", "ca", "issue", "probe", "--client", "--out", str(mesh.host("probe")))
     mesh.run("cellar", "ca", "issue", "thief", "--client", "--out", str(mesh.host("thief")))
     mesh.wait(mesh.missing_nodes)
 
 
-def use_clients(mesh: Mesh) -> None:
+def use_clients(mesh: Hosts) -> None:
     mesh.run("ops", "call", "echo.Echo/Say", '{"text":"hello"}', "--node", mesh.address("shed"))
     mesh.run("probe", "health", "--cert", "probe.pem", "--node", mesh.address("loft"))
 
 
-def rotate(mesh: Mesh) -> None:
+def rotate(mesh: Hosts) -> None:
     """Takes the step of the rotation that is due today."""
     if mesh.day == GARAGE_STOPS:
         mesh.stop("garage")
@@ -179,19 +176,19 @@ def rotate(mesh: Mesh) -> None:
         mesh.run("cellar", "ca", "revoke", "thief", "--client")
     elif mesh.day == ROTATION_BEGINS:
         lagging = mesh.run("cellar", "ca", "rotate")["lagging"]
-        check(sorted(lagging) == ["client/ops", "client/probe", "node/garage"], f"lagging: {lagging}")
-        check(mesh.attempt("cellar", "ca", "rotate", "--finish").returncode == 1, "the rotation finished too early")
+        assert sorted(lagging) == ["client/ops", "client/probe", "node/garage"], f"lagging: {lagging}"
+        assert mesh.attempt("cellar", "ca", "rotate", "--finish").returncode == 1, "the rotation finished too early"
         refused = mesh.attempt("thief", "health", "--cert", "thief.pem", "--node", mesh.address("loft"))
-        check("revoked" in refused.stderr, f"the revocation was lost: {refused}")
+        assert "revoked" in refused.stderr, f"the revocation was lost: {refused}"
     elif mesh.day == GARAGE_STARTS:
-        mesh.start("garage", "serve", "clock.Clock")
+        mesh.serve("garage", "serve", "clock.Clock")
         mesh.wait(mesh.missing_nodes)
         mesh.wait(lambda: mesh.run("cellar", "ca", "rotate")["lagging"])
     elif mesh.day == ROTATION_ENDS:
         mesh.run("cellar", "ca", "rotate", "--finish")
 
 
-def live(mesh: Mesh, caller: Caller) -> None:
+def live(mesh: Hosts, caller: Caller) -> None:
     for day in range(STEP_DAYS, DAYS + 1, STEP_DAYS):
         calls = caller.calls
         mesh.set_day(day)
@@ -199,16 +196,16 @@ def live(mesh: Mesh, caller: Caller) -> None:
         mesh.wait(mesh.overdue)
         rotate(mesh)
         mesh.wait(lambda: caller.calls < calls + 3 and "more calls")  # noqa: B023
-        check(not caller.failures, f"day {day}: calls failed: {caller.failures[:5]}")
+        assert not caller.failures, f"day {day}: calls failed: {caller.failures[:5]}"
 
 
-def correct_clock(mesh: Mesh) -> None:
+def correct_clock(mesh: Hosts) -> None:
     """A node and a client join while the clock is a day ahead, and start after it was set back."""
     mesh.set_day(1)
     mesh.join("annex", "cellar")
     mesh.join("audit", "cellar", "--client")
     mesh.set_day(0)
-    mesh.start("annex", "serve", "clock.Clock")
+    mesh.serve("annex", "serve", "clock.Clock")
     mesh.run("audit", "health", "--node", mesh.address("cellar"))
     mesh.wait(mesh.missing_nodes)
     mesh.stop("annex")
@@ -217,11 +214,11 @@ def correct_clock(mesh: Mesh) -> None:
         shutil.rmtree(mesh.host(name))
 
 
-def create_with_fast_clock(mesh: Mesh) -> None:
+def test_a_mesh_is_created_with_a_fast_clock(mesh: Hosts) -> None:
     """A mesh is created while the clock is a year ahead, and starts after the clock was set back."""
     mesh.set_day(365)
     mesh.run("cellar", "ca", "init", "--mesh", "home")
-    mesh.start("cellar", "serve", "clock.Clock", "--name", "cellar")
+    mesh.serve("cellar", "serve", "clock.Clock", "--name", "cellar")
     mesh.join("annex", "cellar")
     mesh.join("audit", "cellar", "--client")
     start_intermediate(mesh)
@@ -230,41 +227,24 @@ def create_with_fast_clock(mesh: Mesh) -> None:
     mesh.stop_all()
     mesh.set_day(0)
     for name in ("cellar", "attic", "annex", "loft"):
-        mesh.start(name, "serve", "clock.Clock", "--name", name)
+        mesh.serve(name, "serve", "clock.Clock", "--name", name)
     mesh.run("audit", "health", "--node", mesh.address("cellar"))
     mesh.wait(mesh.missing_nodes)
     # This command's certificate comes from the intermediate CA.
     mesh.wait(lambda: mesh.attempt("attic", "health").returncode)
 
 
-@contextlib.contextmanager
-def new_mesh() -> Iterator[Mesh]:
-    with tempfile.TemporaryDirectory() as name:
-        LOG_DIRECTORIES[:] = [Path(name)]
-        mesh = Mesh(os.path.abspath(sys.argv[1]), Path(name))
-        try:
-            yield mesh
-        finally:
-            mesh.stop_all()
-
-
-def main() -> None:
-    with new_mesh() as mesh:
-        create_with_fast_clock(mesh)
-    with new_mesh() as mesh:
-        caller = Caller(free_port())
-        build(mesh, caller.port)
-        correct_clock(mesh)
-        old_root = (mesh.folder / "cellar/.qmesh/authority/authority.pem").read_text()
-        caller.start()
-        live(mesh, caller)
-        caller.stopping.set()
-        caller.join()
-        check(not caller.failures and not mesh.missing_nodes(), f"the mesh is incomplete, or calls failed: {caller.failures[:5]}")
-        roots = {path.read_text() for path in mesh.folder.rglob("authority.pem") if path.parent.name not in ("delegated", "thief")}
-        check(len(roots) == 1 and old_root not in min(roots), "a member still trusts the old root")
+def test_two_years_with_a_new_root(mesh: Hosts) -> None:
+    caller = Caller(free_port())
+    build(mesh, caller.port)
+    correct_clock(mesh)
+    old_root = (mesh.folder / "cellar/.qmesh/authority/authority.pem").read_text()
+    caller.start()
+    mesh.stack.callback(caller.stopping.set)
+    live(mesh, caller)
+    caller.stopping.set()
+    caller.join()
+    assert not caller.failures and not mesh.missing_nodes(), f"the mesh is incomplete, or calls failed: {caller.failures[:5]}"
+    roots = {path.read_text() for path in mesh.folder.rglob("authority.pem") if path.parent.name not in ("delegated", "thief")}
+    assert len(roots) == 1 and old_root not in min(roots), "a member still trusts the old root"
     print(f"years: {caller.calls} calls in {DAYS} days with a new root CA, and none failed")
-
-
-if __name__ == "__main__":
-    main()

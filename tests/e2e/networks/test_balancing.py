@@ -1,21 +1,22 @@
-#!/usr/bin/env python3
-"""One of two instances rejects calls, is paused or is distant, and every kind of caller switches to the other.
-
-    balancing.py QMESH [SCENARIO...]
-"""
+"""One of two instances rejects calls, is paused or is distant, and every kind of caller switches to the other."""
 
 import json
 import signal
-import subprocess
 import time
 from collections import Counter
 from collections.abc import Callable
 from http.client import HTTPConnection
 
-from downloads import FORWARDED, SERVER, found, serve, server_name, socket_on
-from links import delay
-from namespaces import FOLDER, Host, check, main, wait
+import pytest
 
+from e2e.networks.downloads import FORWARDED, SERVER, found, serve, server_name, socket_on
+from e2e.support.hosts import FOLDER, Host, wait
+from e2e.support.links import delay
+from e2e.support.processes import Process, attempt
+
+pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router", "gossip")]
+
+FAULTS = ("refusing", "paused", "far")
 CALLS = 60
 # A few calls hit a fault before the caller detects it.
 ASTRAY_MAX = 6
@@ -42,7 +43,7 @@ class Scene:
     def allow(self, callers: str) -> None:
         (FOLDER / "bad/rules.toml").write_text(f'[[allow]]\ncallers = ["{callers}"]\ncalls = ["*"]\n')
 
-    def start_caller(self, line: str) -> subprocess.Popen[bytes]:
+    def start_caller(self, line: str) -> Process:
         self.nodes.append(self.caller.start(f"{line} --listen {self.caller.ip}:4433"))
         wait("the caller has both sessions", lambda: sum(bool(node.get("path")) for node in self.caller.nodes().values()) == 2)
         return self.nodes[-1]
@@ -58,7 +59,7 @@ class Scene:
     def count(self, way: str, call: Callable[[], str]) -> None:
         """Makes calls before and after the fault starts. A call returns the instance that responded, or nothing."""
         wait("a call is answered", call)
-        check(all(call() for _ in range(10)), "calls fail before the fault")
+        assert all(call() for _ in range(10)), "calls fail before the fault"
         if self.fault != "far":
             wait("the bad instance gets calls before its fault", lambda: call() == "bad")
         self.begin()
@@ -69,11 +70,18 @@ class Scene:
             answers[call() or "failed"] += 1
             slowest = max(slowest, time.monotonic() - began)
         print(f"{self.fault}, {way}: {dict(answers)}, the slowest in {slowest:.2f} s")
-        check(answers["good"] >= CALLS - ASTRAY_MAX, "too many calls went to the bad instance")
-        check(self.fault == "refusing" or not answers["failed"], "calls have failed")
+        assert answers["good"] >= CALLS - ASTRAY_MAX, "too many calls went to the bad instance"
+        assert self.fault == "refusing" or not answers["failed"], "calls have failed"
 
 
-def gateway(fault: str) -> None:
+def faults(in_ci: str) -> pytest.MarkDecorator:
+    """Runs a test with each fault. All but one are left to `tests/long links`."""
+    cases = [pytest.param(fault, marks=[] if fault == in_ci else pytest.mark.long) for fault in FAULTS]
+    return pytest.mark.parametrize("fault", cases)
+
+
+@faults(in_ci="paused")
+def test_gateway(fault: str) -> None:
     scene = Scene(fault, CLOCK)
     scene.start_caller("gateway 8080 --gateway-allow * --without-proof anonymous")
 
@@ -89,25 +97,28 @@ def gateway(fault: str) -> None:
     scene.count("gateway", call)
 
 
-def tunnel(fault: str) -> None:
+@faults(in_ci="paused")
+def test_tunnel(fault: str) -> None:
     scene = Scene(fault, f"expose tcp://127.0.0.1:{SERVER} --as db")
     scene.start_caller(f"forward db --port {FORWARDED[1]}")
     scene.count("tunnel", lambda: server_name(scene.caller))
 
 
-def command(fault: str) -> None:
+@faults(in_ci="far")
+def test_command(fault: str) -> None:
     scene = Scene(fault, CLOCK)
     scene.start_caller("serve echo.Echo")
 
     def call() -> str:
         line = scene.caller.command("qmesh call clock.Clock/Now --timeout 2s -o json")
-        done = subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, timeout=60)
+        done = attempt(*line, timeout=60)
         return str(json.loads(done.stdout)["node"]) if done.returncode == 0 else ""
 
     scene.count("qmesh call", call)
 
 
-def load(fault: str) -> None:
+@faults(in_ci="refusing")
+def test_load(fault: str) -> None:
     scene = Scene(fault, CLOCK)
     # With this preset, a call's deadline expires before a silent session times out.
     caller = scene.start_caller("load clock.Clock --rate 100 --preset wan")
@@ -117,16 +128,4 @@ def load(fault: str) -> None:
     caller.terminate()
     outcomes = json.loads(caller.communicate(timeout=60)[0].splitlines()[-1])
     print(f"{fault}, qmesh load: {outcomes}")
-    check(outcomes["answered"] > CALLS and outcomes["failed"] <= (ASTRAY_MAX if fault == "refusing" else 0), "calls have failed")
-
-
-def scenario(fault: str, way: Callable[[str], None]) -> Callable[[], None]:
-    def run() -> None:
-        way(fault)
-
-    run.__name__ = f"{fault}_{way.__name__}"
-    return run
-
-
-if __name__ == "__main__":
-    main(*(scenario(fault, way) for fault in ("refusing", "paused", "far") for way in (gateway, tunnel, command, load)))
+    assert outcomes["answered"] > CALLS and outcomes["failed"] <= (ASTRAY_MAX if fault == "refusing" else 0), "calls have failed"

@@ -1,29 +1,30 @@
-#!/usr/bin/env python3
 """Runs the containers of docker-compose.yml: they discover each other, respond, drain, are partitioned and recover.
 
-    containers.py QMESH BASE
-
-QMESH is the binary. BASE is a directory with a root file system for it, as created by debootstrap. Both are turned into images, so nothing
-is pulled. Requires root, cargo, dockerd, docker with BuildKit, docker-compose and iproute2. Docker runs in private network, mount and PID
-namespaces with its own directory, so everything that it creates goes away when this program exits.
+The binary and the root file system of `.ci/run base` are turned into images, so nothing is pulled. Requires root, cargo, dockerd,
+docker with BuildKit, docker-compose and iproute2. Docker runs in the test's namespaces with its own directory, so everything that
+it creates goes away with the test.
 """
 
 import json
 import os
+import shlex
 import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Iterator
 from functools import partial
-from typing import Any, TypeVar
+from pathlib import Path
+from typing import Any
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from failures import check
+import pytest
 
-Found = TypeVar("Found")
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-INSIDE = "--inside"
+from e2e.support import processes, waiting
+from e2e.support.isolation import is_isolated
+from e2e.support.paths import QMESH, ROOT, TARGET
+from e2e.support.processes import Processes, attempt, stop
+
+pytestmark = pytest.mark.isolated
+
 NODES = ["lobby", "hall", "attic", "load"]
 # For each third-party service, its files in examples/deploy and their paths in its container.
 MONITORING = {
@@ -38,51 +39,28 @@ MONITORING = {
         "grafana/dashboards/mesh.json": "$GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH",
     },
 }
-PATIENCE = 60
 
-
-def run(*command: str, **more: Any) -> str:
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=180, **more)
-    check(ended.returncode == 0, f"{' '.join(command)}: exit code {ended.returncode}\n{ended.stdout}{ended.stderr}")
-    return str(ended.stdout)
-
-
-def wait(what: str, ready: Callable[[], Found], patience: float = PATIENCE) -> tuple[Found, float]:
-    """Polls until `ready` returns a value. Returns that value and the time it took."""
-    began = time.monotonic()
-    while not (found := ready()):
-        check(time.monotonic() < began + patience, f"{what}: not within {patience} s")
-        time.sleep(0.2)
-    return found, time.monotonic() - began
-
-
-def enter() -> None:
-    """Re-executes this program in new namespaces."""
-    unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
-    os.execvp(unshare[0], [*unshare, sys.executable, os.path.abspath(__file__), INSIDE, *sys.argv[1:]])
+run = partial(processes.run, timeout=180)
+wait = partial(waiting.seconds_until, seconds=60, interval=0.2)
 
 
 class Docker:
     """A private Docker daemon, and commands to it."""
 
-    def __init__(self, folder: str) -> None:
+    def __init__(self, running: Processes, folder: str) -> None:
+        assert is_isolated(), "dockerd would change this machine's network"
         self.host = f"unix://{folder}/docker.sock"
         os.environ.update(DOCKER_HOST=self.host, DOCKER_BUILDKIT="1", COMPOSE_PROJECT_NAME="qmesh-test")
         # If several clients are installed, use Debian's, which has BuildKit without a plugin.
         self.client = "/usr/bin/docker" if os.path.exists("/usr/bin/docker") else "docker"
-        # The daemon writes to this file until it exits.
-        self.log = open(f"{folder}/log", "w+")  # noqa: SIM115
         command = ["dockerd", "--bridge=none", "--host", self.host, "--data-root", f"{folder}/data"]
         command += ["--exec-root", f"{folder}/exec", "--pidfile", f"{folder}/pid"]
-        self.daemon = subprocess.Popen(command, stdout=self.log, stderr=self.log)
+        self.daemon = running.start("dockerd", *command)
         wait("dockerd", self.answers)
 
     def answers(self) -> bool:
-        if self.daemon.poll() is not None:
-            self.log.seek(0)
-            sys.exit(f"containers: dockerd does not run here:\n{self.log.read()[-4000:]}")
-        asked = subprocess.run([self.client, "version"], capture_output=True, timeout=30)
-        return asked.returncode == 0
+        assert self.daemon.poll() is None, "dockerd does not run here"
+        return attempt(self.client, "version", timeout=30).returncode == 0
 
     def __call__(self, *arguments: str) -> str:
         return run(self.client, *arguments, cwd=ROOT)
@@ -92,9 +70,8 @@ class Docker:
 
     def image(self, name: str, folder: str, *members: str) -> None:
         """Creates an image from the contents of a directory."""
-        tar = subprocess.Popen(["tar", "-C", folder, "-c", *members], stdout=subprocess.PIPE)
-        run(self.client, "import", "-", name, stdin=tar.stdout)
-        check(tar.wait() == 0, f"tar of {folder}")
+        archive = shlex.join(["tar", "-C", folder, "-c", *members])
+        run("bash", "-o", "pipefail", "-c", f"{archive} | {self.client} import - {name}")
 
     def container(self, service: str) -> str:
         (found,) = self("ps", "-aq", "--filter", f"label=com.docker.compose.service={service}").split()
@@ -109,8 +86,8 @@ class Docker:
     def client_says(self, *arguments: str, code: int = 0) -> Any:
         """Runs a CLI client in its own container, and returns its output."""
         command = ["docker-compose", "run", "--rm", "-T", "client", *arguments, "--output=json"]
-        ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=120)
-        check(ended.returncode == code, f"client {arguments}: exit code {ended.returncode}: {ended.stderr}")
+        ended = attempt(*command, cwd=ROOT)
+        assert ended.returncode == code, f"client {arguments}: exit code {ended.returncode}: {ended.stderr}"
         return json.loads(ended.stdout) if code == 0 else None
 
     def probe_says(self, node: str, *arguments: str) -> Any:
@@ -119,27 +96,41 @@ class Docker:
         return json.loads(self("exec", self.container(node), "qmesh", *arguments, *at))
 
     def end(self) -> None:
-        self.daemon.terminate()
-        check(self.daemon.wait(30) == 0, "dockerd does not end in order")
+        assert stop(self.daemon) == 0, "dockerd does not end in order"
 
 
-def build(docker: Docker, qmesh: str, base: str, folder: str) -> None:
+@pytest.fixture
+def folder() -> Iterator[str]:
+    # Docker leaves mounts in its directory.
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
+        yield name
+
+
+@pytest.fixture
+def docker(folder: str) -> Iterator[Docker]:
+    with Processes() as running:
+        docker = Docker(running, folder)
+        yield docker
+        docker.end()
+
+
+def build(docker: Docker, folder: str) -> None:
     """Builds the image from the same Dockerfile that users use."""
     os.makedirs(f"{folder}/binary")
-    run("strip", "-o", f"{folder}/binary/qmesh", qmesh)
-    docker.image("qmesh-base", base, ".")
+    run("strip", "-o", f"{folder}/binary/qmesh", QMESH)
+    docker.image("qmesh-base", str(TARGET / "base"), ".")
     docker.image("qmesh-binary", f"{folder}/binary", "qmesh")
     files = ["--file", "examples/deploy/Dockerfile", "--tag", "qmesh:dev"]
     docker("build", "--build-arg", "BASE=qmesh-base", "--build-arg", "BINARY=qmesh-binary", *files, ".")
 
 
-def the_workspace_is_whole(docker: Docker, folder: str) -> None:
+def test_the_workspace_is_whole(docker: Docker, folder: str) -> None:
     """Docker's build context contains every member of the workspace."""
     with open(f"{folder}/Dockerfile", "w") as file:
         file.write("FROM scratch\nCOPY . .\n")
     run("cp", f"{ROOT}/examples/deploy/Dockerfile.dockerignore", folder)
     docker("build", "--file", f"{folder}/Dockerfile", "--output", f"{folder}/sources", ".")
-    run("cargo", "metadata", "--no-deps", "--offline", "--format-version=1", cwd=f"{folder}/sources")
+    run("cargo", "metadata", "--no-deps", "--offline", "--format-version=1", cwd=Path(folder, "sources"))
 
 
 def use_a_private_checkout(folder: str) -> None:
@@ -161,33 +152,33 @@ def monitoring_reads_its_files(docker: Docker) -> None:
     for service, files in MONITORING.items():
         script = f"cat {' '.join(files.values())}"
         seen = docker.compose("run", "--rm", "--no-deps", "-T", service, "sh", "-c", script)
-        check(seen == run("cat", *files, cwd=f"{ROOT}/examples/deploy"), f"{service} reads other files")
+        assert seen == run("cat", *files, cwd=ROOT / "examples/deploy"), f"{service} reads other files"
 
 
 def they_are_locked_in(docker: Docker) -> None:
     """Tries each action that a node must not be able to perform."""
     for node in NODES:
         inside = partial(docker.compose, "exec", "-T", node)
-        check(inside("id", "-u").strip() == "10001", f"{node} is another user")
-        check(inside("stat", "-c", "%a %u", f"/secrets/{node}.key.pem").split() == ["600", "10001"], f"the key of {node}")
+        assert inside("id", "-u").strip() == "10001", f"{node} is another user"
+        assert inside("stat", "-c", "%a %u", f"/secrets/{node}.key.pem").split() == ["600", "10001"], f"the key of {node}"
         seen = sorted(inside("ls", "/secrets").split())
         own = [f"{name}{end}" for name in [node, "probe"] for end in (".key.pem", ".pem")]
-        check(seen == sorted([*own, "authority.pem"]), f"{node} sees {seen}")
+        assert seen == sorted([*own, "authority.pem"]), f"{node} sees {seen}"
         tried = ["sh", "-c", "! touch /secrets/x /usr/x 2>/dev/null && touch /data/x"]
         docker.compose("exec", "-T", node, *tried)
         powers = inside("grep", "CapEff", "/proc/1/status").split()[1]
-        check(int(powers, 16) == 0, f"{node} has the capabilities {powers}")
+        assert int(powers, 16) == 0, f"{node} has the capabilities {powers}"
 
 
 def they_find_each_other(docker: Docker) -> None:
     nodes = docker.client_says("nodes")
     seen = {node["name"]: (node["state"], sorted(node["services"])) for node in nodes}
     expected = {"lobby": ["echo.Echo"], "hall": ["clock.Clock", "echo.Echo"], "attic": ["clock.Clock"], "load": []}
-    check(seen == {name: ("ready", services) for name, services in expected.items()}, f"the mesh is {seen}")
+    assert seen == {name: ("ready", services) for name, services in expected.items()}, f"the mesh is {seen}"
     said = docker.client_says("call", "echo.Echo/Say", '{"text":"hello"}')
-    check(said == "hello", f"the echo says {said}")
+    assert said == "hello", f"the echo says {said}"
     asked = docker.client_says("call", "clock.Clock/Now")
-    check(asked["node"] in ("hall", "attic"), f"lobby reaches the clock of {asked}")
+    assert asked["node"] in ("hall", "attic"), f"lobby reaches the clock of {asked}"
     # A container has only its own certificate.
     docker.client_says("nodes", "--cert=/secrets/none.pem", code=1)
 
@@ -198,7 +189,7 @@ def ends_of_load(docker: Docker) -> dict[str, Any]:
     code = docker.about("load", ".State.ExitCode")
     # Its log goes to standard error.
     ends: dict[str, Any] = json.loads(docker("logs", docker.container("load")).splitlines()[-1])
-    check(code == ("0" if ends["failed"] == 0 else "1"), f"the load ended with {code}: {ends}")
+    assert code == ("0" if ends["failed"] == 0 else "1"), f"the load ended with {code}: {ends}"
     return ends
 
 
@@ -217,19 +208,19 @@ def one_drains(docker: Docker) -> dict[str, Any]:
         return max(actor["queue_depth"] or 0 for actor in docker.probe_says("hall", "tree"))
 
     wait("a call at work", lambda: all(depth() > 0 for _ in range(5)))
-    check(waits.poll() is None, "the call at work has ended before the stop")
+    assert waits.poll() is None, "the call at work has ended before the stop"
     began = time.monotonic()
     docker.compose("stop", "hall")
     took = time.monotonic() - began
     answer, error = waits.communicate(timeout=60)
-    check(waits.returncode == 0 and json.loads(answer)["node"] == "hall", f"the call at work: {error}")
-    check(docker.about("hall", ".State.ExitCode") == "0", f"hall ended with {docker.about('hall', '.State.ExitCode')}")
-    check(took < 25, f"hall took {took:.1f} s to drain")
-    check(docker.client_says("call", "clock.Clock/Now")["node"] == "attic", "only attic has a clock now")
+    assert waits.returncode == 0 and json.loads(answer)["node"] == "hall", f"the call at work: {error}"
+    assert docker.about("hall", ".State.ExitCode") == "0", f"hall ended with {docker.about('hall', '.State.ExitCode')}"
+    assert took < 25, f"hall took {took:.1f} s to drain"
+    assert docker.client_says("call", "clock.Clock/Now")["node"] == "attic", "only attic has a clock now"
     docker.compose("start", "hall")
     wait("hall again", docker.all_healthy)
     ends = ends_of_load(docker)
-    check(ends["failed"] == 0, f"calls failed while hall drained: {ends}")
+    assert ends["failed"] == 0, f"calls failed while hall drained: {ends}"
     return {"drain_s": round(took, 1), "answered": ends["answered"], "failed": 0}
 
 
@@ -250,18 +241,18 @@ def one_is_cut_off(docker: Docker) -> dict[str, Any]:
     docker("network", "disconnect", network, container)
     # Another container takes its address in the meantime.
     squatter = docker("run", "--detach", "--network", network, "qmesh-base", "sleep", "600").strip()
-    _, missed = wait("attic is missed", lambda: state_of(docker, "attic") == "away")
+    missed = wait("attic is missed", lambda: state_of(docker, "attic") == "away")
     for _ in range(5):
-        check(docker.client_says("call", "clock.Clock/Now")["node"] == "hall", "hall's clock is the only one")
-    check(docker.about("attic", ".State.Running") == "true", "attic runs on by itself")
+        assert docker.client_says("call", "clock.Clock/Now")["node"] == "hall", "hall's clock is the only one"
+    assert docker.about("attic", ".State.Running") == "true", "attic runs on by itself"
     docker("network", "connect", "--alias", "attic", network, container)
-    _, back = wait("attic is back", lambda: state_of(docker, "attic") == "ready")
-    check(address() != before, f"attic is back at {before}")
+    back = wait("attic is back", lambda: state_of(docker, "attic") == "ready")
+    assert address() != before, f"attic is back at {before}"
     docker.client_says("call", "clock.Clock/Now", "--node=quic://attic:4433")
     docker("rm", "--force", squatter)
     wait("all are well", docker.all_healthy)
     ends = ends_of_load(docker)
-    check(ends["answered"] > 0, f"the load: {ends}")
+    assert ends["answered"] > 0, f"the load: {ends}"
     return {"missed_s": round(missed, 1), "back_s": round(back, 1), **ends}
 
 
@@ -273,7 +264,7 @@ def they_are_renewed(docker: Docker) -> None:
 
     key, certificate = files(".key.pem"), files(".pem")
     docker.compose("run", "--rm", "-T", "secrets")
-    check(files(".key.pem") == key and files(".pem") != certificate, "lobby's key or certificate")
+    assert files(".key.pem") == key and files(".pem") != certificate, "lobby's key or certificate"
     wait("all are well", docker.all_healthy)
 
 
@@ -288,42 +279,31 @@ def they_remember(docker: Docker, folder: str) -> None:
     docker.compose("down")
     docker.compose("up", "--detach", "--no-build", "lobby")
     wait("lobby again", lambda: docker.about("lobby", ".State.Health.Status") == "healthy")
-    check("Lasts" in docker.probe_says("lobby", "policy", "status")["source"], "the policy is lost")
+    assert "Lasts" in docker.probe_says("lobby", "policy", "status")["source"], "the policy is lost"
     docker.client_says("nodes", code=3)
 
 
-def main() -> None:
-    if sys.argv[1] != INSIDE:
-        enter()
-    qmesh, base = (os.path.abspath(argument) for argument in sys.argv[2:4])
-    # Docker cannot store its layers on top of another overlay file system.
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
-        run("ip", "link", "set", "lo", "up")
-        began = time.monotonic()
-        use_a_private_checkout(folder)
-        docker = Docker(folder)
-        try:
-            docker.compose("config", "--quiet")
-            the_workspace_is_whole(docker, folder)
-            build(docker, qmesh, base, folder)
-            docker.compose("up", "--detach", "--no-build", *NODES)
-            wait("healthy containers", docker.all_healthy)
-            figures: dict[str, Any] = {"up_s": round(time.monotonic() - began, 1)}
-            monitoring_reads_its_files(docker)
-            they_are_locked_in(docker)
-            they_find_each_other(docker)
-            they_are_renewed(docker)
-            figures["drain"] = one_drains(docker)
-            figures["cut"] = one_is_cut_off(docker)
-            they_remember(docker, folder)
-        except BaseException:
-            # A failure here must not mask an earlier failure.
-            subprocess.run(["docker-compose", "logs", "--no-color", "--tail=20"], cwd=ROOT, check=False)
-            subprocess.run(["docker-compose", "down", "--volumes", "--timeout=5"], cwd=ROOT, check=False)
-            raise
-        docker.compose("down", "--volumes", "--timeout=5")
-        docker.end()
-        print(f"containers: {json.dumps(figures)}")
-
-
-main()
+def test_the_containers_through_their_life(docker: Docker, folder: str) -> None:
+    """Each step needs the state that the previous one leaves."""
+    began = time.monotonic()
+    use_a_private_checkout(folder)
+    try:
+        docker.compose("config", "--quiet")
+        build(docker, folder)
+        docker.compose("up", "--detach", "--no-build", *NODES)
+        wait("healthy containers", docker.all_healthy)
+        figures: dict[str, Any] = {"up_s": round(time.monotonic() - began, 1)}
+        monitoring_reads_its_files(docker)
+        they_are_locked_in(docker)
+        they_find_each_other(docker)
+        they_are_renewed(docker)
+        figures["drain"] = one_drains(docker)
+        figures["cut"] = one_is_cut_off(docker)
+        they_remember(docker, folder)
+    except BaseException:
+        # A failure here must not mask an earlier failure.
+        subprocess.run(["docker-compose", "logs", "--no-color", "--tail=20"], cwd=ROOT, check=False)
+        subprocess.run(["docker-compose", "down", "--volumes", "--timeout=5"], cwd=ROOT, check=False)
+        raise
+    docker.compose("down", "--volumes", "--timeout=5")
+    print(f"containers: {json.dumps(figures)}")

@@ -1,10 +1,6 @@
-#!/usr/bin/env python3
 """Runs the commands in the headers of the Kubernetes manifests against a real API server.
 
-    recipes.py QMESH
-
-QMESH is the binary, which the pods run. Requires root, etcd, kube-apiserver, kube-controller-manager,
-kubectl, dnsmasq, openssl and iproute2. Everything runs in private network, mount and PID namespaces.
+Requires etcd, kube-apiserver, kube-controller-manager, kubectl, dnsmasq, openssl and iproute2.
 """
 
 import json
@@ -12,21 +8,22 @@ import os
 import re
 import shutil
 import subprocess
-import sys
-import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import chdir
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-import control_plane
-from control_plane import attempt, kubectl, objects, run
-from failures import LOG_DIRECTORIES, check
-from kubelet import Kubelet
+import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
+from e2e.deploy import control_plane
+from e2e.deploy.control_plane import PATIENCE, kubectl, objects
+from e2e.deploy.kubelet import Kubelet
+from e2e.support.paths import QMESH, ROOT
+from e2e.support.processes import Processes, attempt, run, spawn
+
+pytestmark = [pytest.mark.isolated, pytest.mark.long]
+
 EXAMPLES = "examples/deploy/kubernetes"
-INSIDE = "--inside"
 # By StatefulSet.
 MANIFESTS = {"qmesh": "qmesh.yaml", "mail": "mailboxes.yaml"}
 SECRETS = {"qmesh": Path("secrets"), "mail": Path("mail-secrets")}
@@ -39,9 +36,9 @@ MAILBOXES = [f"box-{number}" for number in range(20)]
 class Operator:
     """Follows the recipes in the current directory."""
 
-    def __init__(self, folder: Path) -> None:
-        self.kubelet = Kubelet(folder)
-        self.log = folder / "recipe.log"
+    def __init__(self, processes: Processes) -> None:
+        self.kubelet = Kubelet(processes)
+        self.log = processes.log("recipe")
         self.remaining = {
             (workload, name): re.sub(r"(?m)^#   ", "", commands)
             for workload, manifest in MANIFESTS.items()
@@ -51,15 +48,14 @@ class Operator:
     def follow(self, workload: str, name: str) -> None:
         """Runs a recipe, which must change no other StatefulSet, and waits until all pods are members."""
         what = f"the recipe '{name}' of {MANIFESTS[workload]}"
-        check((workload, name) in self.remaining, f"{what} is missing")
+        assert (workload, name) in self.remaining, f"{what} is missing"
         before = objects("statefulsets")
-        with open(self.log, "w") as log:
-            script = self.remaining.pop((workload, name))
-            shell = subprocess.Popen(["bash", "-exo", "pipefail", "-c", script], stdout=log, stderr=log)
+        self.log.write_text("")
+        shell = spawn(self.log, "bash", "-exo", "pipefail", "-c", self.remaining.pop((workload, name)))
         self.wait(what, lambda: shell.poll() is not None)
         for other, after in objects("statefulsets").items():
-            check(other == workload or after["spec"] == before[other]["spec"], f"{what} changes {other}")
-        check(shell.returncode == 0 and "Warning" not in self.log.read_text(), f"{what} fails or warns")
+            assert other == workload or after["spec"] == before[other]["spec"], f"{what} changes {other}"
+        assert shell.returncode == 0 and "Warning" not in self.log.read_text(), f"{what} fails or warns"
         self.wait(f"the pods after {what}", is_rolled_out)
         self.wait(f"one mesh after {what}", lambda: self.members() == set(self.kubelet.pods))
         print(f"recipes: {what} has run", flush=True)
@@ -76,18 +72,17 @@ class Operator:
 
     def qmesh(self, *arguments: str) -> Any:
         node = f"--node=quic://{self.kubelet.pods['qmesh-0'].address}:4433"
-        return json.loads(run("qmesh", *arguments, node, "--output=json"))
+        return json.loads(run("qmesh", *arguments, node, "--output=json", timeout=PATIENCE))
 
 
-def main() -> None:
-    if sys.argv[1] != INSIDE:
-        with tempfile.TemporaryDirectory() as temporary:
-            unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-            ended = subprocess.run([*unshare, sys.executable, "-B", __file__, INSIDE, sys.argv[1], temporary])
-        sys.exit(ended.returncode)
-    qmesh, folder = map(Path, sys.argv[2:4])
-    prepare(qmesh, folder)
-    operator = Operator(folder)
+@pytest.fixture
+def operator() -> Iterator[Operator]:
+    with Processes() as processes:
+        prepare(processes)
+        yield Operator(processes)
+
+
+def test_the_recipes_run_in_turn(operator: Operator) -> None:
     they_are_installed(operator)
     for workload in MANIFESTS:
         one_is_evicted_at_a_time(operator, workload)
@@ -95,24 +90,24 @@ def main() -> None:
         one_is_added(operator, workload)
     they_are_renewed(operator)
     operator.follow("mail", "Remove")
-    check("mail-2" not in operator.kubelet.pods, "mail-2 still runs")
+    assert "mail-2" not in operator.kubelet.pods, "mail-2 still runs"
     no_message_is_lost(operator)
-    check(not operator.remaining, f"no test runs {list(operator.remaining)}")
+    assert not operator.remaining, f"no test runs {list(operator.remaining)}"
     # The recipes leave nothing that the next `apply` would undo.
     kubectl("diff", "--filename=.")
     releases_are_upgraded()
 
 
-def prepare(qmesh: Path, folder: Path) -> None:
+def prepare(processes: Processes) -> None:
     """Starts a cluster with the strictest Pod Security level, and with somebody else's StatefulSet."""
     os.umask(0o022)
-    LOG_DIRECTORIES.append(folder)
+    folder = processes.folder
     (folder / "image").mkdir()
-    run("install", str(qmesh), f"{folder}/image/qmesh")
+    run("install", QMESH, f"{folder}/image/qmesh")
     os.environ["PATH"] = f"{folder}/image:{os.environ['PATH']}"
-    os.chdir(shutil.copytree(ROOT / EXAMPLES, folder / "operator"))
-    run("ip", "link", "set", "lo", "up")
-    control_plane.start(folder)
+    examples = shutil.copytree(ROOT / EXAMPLES, folder / "operator")
+    processes.stack.enter_context(chdir(examples))
+    control_plane.start(processes)
     labels = {"app": "database"}
     pod = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "server", "image": "database"}]}}
     spec = {"replicas": 0, "selector": {"matchLabels": labels}, "template": pod}
@@ -134,11 +129,11 @@ def one_is_evicted_at_a_time(operator: Operator, workload: str) -> None:
     def evict(pod: str) -> subprocess.CompletedProcess[str]:
         eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
         path = f"/api/v1/namespaces/default/pods/{pod}/eviction"
-        return attempt("kubectl", "create", "--raw", path, "--filename=-", stdin=eviction)
+        return attempt("kubectl", "create", "--raw", path, "--filename=-", stdin=eviction.encode(), timeout=PATIENCE)
 
     operator.wait("the first eviction", lambda: evict(f"{workload}-0").returncode == 0)
     refusal = evict(f"{workload}-1").stderr
-    check("disruption budget" in refusal, f"two pods of {workload} are evicted together: {refusal}")
+    assert "disruption budget" in refusal, f"two pods of {workload} are evicted together: {refusal}"
     operator.wait("the evicted pod", is_rolled_out)
 
 
@@ -152,7 +147,7 @@ def one_is_added(operator: Operator, workload: str) -> None:
     operator.wait(f"the advice of {added}", lambda: added in pods and advice in pods[added].log.read_text())
     before = dict(pods)
     operator.follow(workload, "Add")
-    check(pods == before, f"adding {added} restarts or removes pods")
+    assert pods == before, f"adding {added} restarts or removes pods"
     no_message_is_lost(operator)
 
 
@@ -165,14 +160,14 @@ def they_are_renewed(operator: Operator) -> None:
     for workload in MANIFESTS:
         operator.follow(workload, "Renew")
         for key in objects("secrets")[f"{workload}-certificates"]["data"]:
-            check(key.startswith(workload) or ".key." not in key, f"the Secret of {workload} has {key}")
+            assert key.startswith(workload) or ".key." not in key, f"the Secret of {workload} has {key}"
     for name, pod in pods.items():
         issued = SECRETS[pod.labels["app"]]
         (revocations,) = issued.glob("revoked-*.txt")
         own = [f"{name}.pem", f"{name}.key.pem", "authority.pem", revocations.name]
         seen = pod.files("/secrets")
-        check(seen == {file: (issued / file).read_bytes() for file in own}, f"{name} has {list(seen)}")
-        check(seen[f"{name}.pem"] != before[name][f"{name}.pem"], f"{name} has its old certificate")
+        assert seen == {file: (issued / file).read_bytes() for file in own}, f"{name} has {list(seen)}"
+        assert seen[f"{name}.pem"] != before[name][f"{name}.pem"], f"{name} has its old certificate"
     no_message_is_lost(operator)
 
 
@@ -186,14 +181,14 @@ def releases_are_upgraded() -> None:
             kubectl("apply", "--filename=-", stdin=released)
         if release == "a7e3c939":
             (command,) = re.findall(r"`(kubectl delete .*?)`", (ROOT / "CHANGELOG.md").read_text())
-            run("sh", "-c", command)
+            run("sh", "-c", command, timeout=PATIENCE)
         kubectl("apply", "--warnings-as-errors", f"--filename={ROOT / EXAMPLES}")
 
 
 def no_message_is_lost(operator: Operator) -> None:
     for mailbox in MAILBOXES:
         message = operator.qmesh("mailbox", "peek", mailbox, f"--as={mailbox}")
-        check(message["payload"]["text"] == "hello", f"{mailbox} has {message}")
+        assert message["payload"]["text"] == "hello", f"{mailbox} has {message}"
 
 
 def is_rolled_out() -> bool:
@@ -206,7 +201,3 @@ def is_rolled_out() -> bool:
         if not is_current or counts != {workload["spec"]["replicas"]}:
             return False
     return True
-
-
-if __name__ == "__main__":
-    main()

@@ -1,18 +1,12 @@
-#!/usr/bin/env python3
-"""Hosts that find each other by multicast DNS, while their addresses change.
+"""Hosts that find each other by multicast DNS, while their addresses change."""
 
-Usage: roaming.py QMESH [SCENARIO...]
-"""
+import pytest
 
-from namespaces import Host, check, main, run, wait
+from e2e.support.hosts import Host, run_line, wait
+
+pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router", "gossip")]
 
 PUBLIC = "203.0.113.7"
-
-
-def move(host: Host, ip: str) -> None:
-    host.run("ip -4 addr flush dev eth0")
-    host.run(f"ip addr add {ip}/24 dev eth0")
-    host.ip = ip
 
 
 def two_hosts() -> tuple[Host, Host]:
@@ -24,10 +18,10 @@ def two_hosts() -> tuple[Host, Host]:
     b.join(a)
     inviter.terminate()
     inviter.wait()
-    run("ip link add lan up type bridge mcast_snooping 0")
+    run_line("ip link add lan up type bridge mcast_snooping 0")
     for host, ip in ((a, "10.1.0.2"), (b, "10.1.0.3")):
-        run(f"ip link set {host.device} master lan")
-        move(host, ip)
+        run_line(f"ip link set {host.device} master lan")
+        host.move(ip)
     return a, b
 
 
@@ -44,41 +38,38 @@ def sees(observer: Host, other: Host) -> bool:
 
 def meet(a: Host, b: Host, when: str) -> None:
     seconds = wait(f"the nodes find each other {when}", lambda: sees(a, b) and sees(b, a))
-    check(a.ask('call clock.Clock/Wait {"millis":1}')["node"] == "b", "b does not answer")
-    check(b.ask('call echo.Echo/Say {"text":"hello"}') == "hello", "a does not answer")
+    assert a.ask('call clock.Clock/Wait {"millis":1}')["node"] == "b", "b does not answer"
+    assert b.ask('call echo.Echo/Say {"text":"hello"}') == "hello", "a does not answer"
     for address in a.nodes()["b"]["addresses"]:
         a.run(f"qmesh nodes --node {address}")
     print(f"nodes find each other {seconds:.1f} s {when}")
 
 
-def one_host_moves() -> None:
+def test_one_host_moves() -> None:
     a, b = two_hosts()
     start(a, b)
     meet(a, b, "after their start")
     before = a.nodes()["b"]["addresses"]
-    move(b, "10.1.0.4")
+    b.move("10.1.0.4")
     meet(a, b, "after one host has moved")
-    move(b, "10.1.0.3")
+    b.move("10.1.0.3")
     meet(a, b, "after it has moved back")
-    check(a.nodes()["b"]["addresses"] == before, "b has not kept its ports")
+    assert a.nodes()["b"]["addresses"] == before, "b has not kept its ports"
 
 
-def both_hosts_move(flags: str = "") -> None:
+@pytest.mark.parametrize("flags", ["", "--listen 0.0.0.0:4433"], ids=["default", "wildcard"])
+def test_both_hosts_move(flags: str) -> None:
     a, b = two_hosts()
     start(a, b, flags)
     meet(a, b, "after their start")
-    move(a, "192.168.7.2")
-    move(b, "192.168.7.3")
+    a.move("192.168.7.2")
+    b.move("192.168.7.3")
     meet(a, b, "after both hosts have moved")
 
 
-def both_wildcard_listeners_move() -> None:
-    both_hosts_move("--listen 0.0.0.0:4433")
-
-
-def the_network_comes_later() -> None:
+def test_the_network_comes_later() -> None:
     a, b = two_hosts()
-    move(b, PUBLIC)
+    b.move(PUBLIC)
     start(a, b)
     b.ip = "10.1.0.3"
     b.run(f"ip addr add {b.ip}/24 dev eth0")
@@ -86,8 +77,4 @@ def the_network_comes_later() -> None:
     sockets = b.run("ss --no-header --numeric --listening --tcp --udp sport != :5353")
     bound = {line.split()[4].rsplit(":", 1)[0] for line in sockets.splitlines()}
     # The mDNS library wakes its thread through a loopback socket.
-    check(bound - {"127.0.0.1"} == {b.ip}, f"b listens beyond its private address:\n{sockets}")
-
-
-if __name__ == "__main__":
-    main(one_host_moves, both_hosts_move, both_wildcard_listeners_move, the_network_comes_later, at_once=True)
+    assert bound - {"127.0.0.1"} == {b.ip}, f"b listens beyond its private address:\n{sockets}"

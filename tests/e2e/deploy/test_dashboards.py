@@ -1,9 +1,6 @@
-#!/usr/bin/env python3
 """Runs every shipped query against a Prometheus that scrapes a mesh with faults, using the shipped settings.
 
-    dashboards.py QMESH
-
-QMESH is the binary. Requires `prometheus` and `promtool`. The queries come from the dashboards, the alert rules and the manual.
+Requires `prometheus` and `promtool`. The queries come from the dashboards, the alert rules and the manual.
 monitored.py has the mesh, and expected_series.py what each query must return. Every metric in docs/reference/metrics.md must
 appear in a panel.
 """
@@ -14,26 +11,21 @@ import math
 import os
 import re
 import shutil
-import sys
-import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack
 from fnmatch import fnmatchcase
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
+import pytest
 import yaml
 
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "telemetry"))
-import prometheus
-from expected_series import EXPECTED, WINDOW, Series
-from failures import check
-from monitored import NODES, Mesh
-from ports import free_port
+from e2e.deploy.expected_series import EXPECTED, WINDOW, Series
+from e2e.deploy.monitored import NODES, MonitoredMesh
+from e2e.support.paths import ROOT
+from e2e.support.ports import free_port
+from e2e.telemetry import prometheus
 
-ROOT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..")
 DEPLOY = os.path.join(ROOT, "examples/deploy")
 FOLDER = os.path.join(DEPLOY, "grafana/dashboards")
 # How long the queries may take to return what is expected, in seconds.
@@ -51,24 +43,26 @@ def boards() -> Iterator[tuple[str, dict[str, Any]]]:
             yield name, json.load(file)
 
 
-def look(name: str, board: dict[str, Any]) -> None:
+@pytest.mark.parametrize("name", sorted(os.listdir(FOLDER)))
+def test_layout(name: str) -> None:
     """Checks for mistakes that Grafana accepts silently: duplicate panel ids, overlapping panels, and unknown data sources."""
+    board = dict(boards())[name]
     ids = [panel["id"] for panel in board["panels"]]
-    check(len(ids) == len(set(ids)), f"{name}: panels with the same id")
+    assert len(ids) == len(set(ids)), f"{name}: panels with the same id"
     taken: dict[tuple[int, int], str] = {}
     for panel in board["panels"]:
         at = panel["gridPos"]
-        check(at["x"] + at["w"] <= 24, f"{name}: {panel['title']} is wider than the page")
+        assert at["x"] + at["w"] <= 24, f"{name}: {panel['title']} is wider than the page"
         for x in range(at["x"], at["x"] + at["w"]):
             for y in range(at["y"], at["y"] + at["h"]):
                 other = taken.setdefault((x, y), panel["title"])
-                check(other == panel["title"], f"{name}: {panel['title']} lies on {other}")
+                assert other == panel["title"], f"{name}: {panel['title']} lies on {other}"
         if panel["type"] != "row":
-            check(panel["description"], f"{name}: {panel['title']} does not say what it shows")
+            assert panel["description"], f"{name}: {panel['title']} does not say what it shows"
             refs = [target["refId"] for target in panel["targets"]]
-            check(refs and len(refs) == len(set(refs)), f"{name}: {panel['title']} asks nothing, or twice under one name")
+            assert refs and len(refs) == len(set(refs)), f"{name}: {panel['title']} asks nothing, or twice under one name"
             sources = {panel["datasource"]["uid"], *(target["datasource"]["uid"] for target in panel["targets"])}
-            check(sources == {"prometheus"}, f"{name}: {panel['title']} asks {sources}")
+            assert sources == {"prometheus"}, f"{name}: {panel['title']} asks {sources}"
             look_at_links(name, panel)
 
 
@@ -78,10 +72,10 @@ def look_at_links(name: str, panel: dict[str, Any]) -> None:
     for target in panel["targets"]:
         labels = set(re.findall(r"{{(\w+)}}", target.get("legendFormat", "")))
         if "_call_duration_" in target["expr"] and labels & {"rpc_method", "qmesh_node"}:
-            check(links, f"{name}: {panel['title']} does not link to its traces")
+            assert links, f"{name}: {panel['title']} does not link to its traces"
         for link in links:
             used = set(re.findall(r"__field\.labels\.(\w+)", link["url"]))
-            check(used == labels, f"{name}: {panel['title']} has the labels {labels}, and links by {used}")
+            assert used == labels, f"{name}: {panel['title']} has the labels {labels}, and links by {used}"
             json.loads(parse_qs(urlsplit(link["url"]).query).get("tags", ["{}"])[0])
 
 
@@ -107,9 +101,9 @@ def cases() -> list[tuple[str, str, Series]]:
     expected = {f"{file}: {title}": list(series) for file, titles in EXPECTED.items() for title, series in titles.items()}
     paired = []
     for place, text in queries():
-        check(expected.get(place), f"expected_series.py has no expectation for {place}: {text}")
+        assert expected.get(place), f"expected_series.py has no expectation for {place}: {text}"
         paired.append((place, text, expected[place].pop(0)))
-    check(not any(expected.values()), f"there is no query for {[place for place, left in expected.items() if left]}")
+    assert not any(expected.values()), f"there is no query for {[place for place, left in expected.items() if left]}"
     return paired
 
 
@@ -117,7 +111,7 @@ def documented() -> list[str]:
     """Returns the documented metrics in Prometheus spelling, without unit or type suffixes."""
     with open(os.path.join(ROOT, "docs/reference/metrics.md")) as file:
         names = re.findall(r"^\| `((?:rpc|qmesh)\.[\w.]+)` \| (?:counter|gauge|histogram)", file.read(), re.MULTILINE)
-    check(len(names) > 20, f"docs/reference/metrics.md has {len(names)} metrics")
+    assert len(names) > 20, f"docs/reference/metrics.md has {len(names)} metrics"
     return [name.replace(".", "_") for name in names]
 
 
@@ -137,45 +131,44 @@ def differences(base: str, text: str, expected: Series) -> list[str]:
     return found + [f"{pattern!r} is missing" for pattern in unseen]
 
 
-def main() -> None:
-    for name, board in boards():
-        look(name, board)
-    pending = cases()
-    total, shown = len(pending), " ".join(text for place, text, _ in pending if ".json" in place)
+def test_every_documented_metric_is_in_a_panel() -> None:
+    shown = " ".join(text for place, text, _ in cases() if ".json" in place)
     unseen = [metric for metric in documented() if not re.search(rf"\b{metric}(_total|_seconds|_microseconds|_bytes|_ratio|_bucket|_count)*\b", shown)]
-    check(not unseen, f"no panel shows {unseen}")
+    assert not unseen, f"no panel shows {unseen}"
+
+
+def test_every_query_returns_the_expected_series() -> None:
+    pending = cases()
+    total = len(pending)
     settings = yaml.safe_load(read(f"{DEPLOY}/prometheus.yml"))
-    check(settings["global"]["scrape_interval"] == f"{WINDOW // 4}s", "Grafana's rate interval is four scrapes")
-    with tempfile.TemporaryDirectory() as data, ExitStack() as stack:
-        mesh, port = Mesh(os.path.abspath(sys.argv[1]), data, stack), free_port()
+    assert settings["global"]["scrape_interval"] == f"{WINDOW // 4}s", "Grafana's rate interval is four scrapes"
+    with MonitoredMesh() as mesh:
+        mesh.start_nodes()
+        port = free_port()
         base = f"http://127.0.0.1:{port}"
-        shutil.copy(f"{DEPLOY}/alerts.yml", data)
+        shutil.copy(f"{DEPLOY}/alerts.yml", mesh.folder)
         # The last target is down.
-        mesh.keep(prometheus.scrape(data, [f"127.0.0.1:{at}" for at in [*mesh.ports.values(), free_port()]], port, settings))
+        prometheus.scrape(mesh, [f"127.0.0.1:{at}" for at in [*mesh.ports.values(), free_port()]], port, settings)
         whole = rf'qmesh_directory_nodes{{.*"ready".*}} {len(NODES) - 1}\n'
-        prometheus.wait("mesh", lambda: re.search(whole, prometheus.get(f"http://127.0.0.1:{mesh.ports['gateway']}/metrics")))
-        mesh.run("policy apply policy.toml --node gateway")
-        mesh.run("drain drained --node gateway")
+        prometheus.wait_for("mesh", lambda: re.search(whole, prometheus.get(f"http://127.0.0.1:{mesh.ports['gateway']}/metrics")))
+        mesh.run_line("policy apply policy.toml --node gateway")
+        mesh.run_line("drain drained --node gateway")
         mesh.send_messages("first")
         mesh.start_traffic()
         known = f'count(rpc_server_call_duration_seconds_count{{rpc_method="echo.Echo/say"}} offset {WINDOW}s)'
-        prometheus.wait(f"call of {WINDOW} s ago", lambda: prometheus.number(base, known))
+        prometheus.wait_for(f"call of {WINDOW} s ago", lambda: prometheus.number(base, known))
         # `rate` misses the very first failure of its kind, which the panels must show too.
         mesh.post("test.List/append", {"value": 1})
         mesh.send_messages("second")
         end = time.monotonic() + PATIENCE
         while wrong := [(case, found) for case in pending if (found := differences(base, *case[1:]))]:
-            check(time.monotonic() < end, "".join(f"\n{place}: {text[:80]}: {', '.join(found)}" for (place, text, _), found in wrong))
+            assert time.monotonic() < end, "".join(f"\n{place}: {text[:80]}: {', '.join(found)}" for (place, text, _), found in wrong)
             pending = [case for case, _ in wrong]
             time.sleep(1)
-        prometheus.wait("alert", lambda: prometheus.query(base, 'ALERTS{alertname="QmeshCanaryAborted",alertstate="firing"}'))
+        prometheus.wait_for("alert", lambda: prometheus.query(base, 'ALERTS{alertname="QmeshCanaryAborted",alertstate="firing"}'))
         # A misspelled metric also gives the empty result that is expected of some alerts.
         names = {name for _, text in queries() for name in re.findall(r"\b(?:qmesh|rpc)_\w+", text)}
         exported = [json.loads(prometheus.get(f"{base}/api/v1/{path}"))["data"] for path in ("labels", "label/__name__/values")]
-        check(not names.difference(*exported), f"no node exports {names.difference(*exported)}")
+        assert not names.difference(*exported), f"no node exports {names.difference(*exported)}"
         prometheus.lint(mesh.ports["gateway"])
     print(f"dashboards: {total} queries return the expected series")
-
-
-if __name__ == "__main__":
-    main()

@@ -9,7 +9,7 @@ import time
 from collections import deque
 from typing import NoReturn
 
-from namespaces import Host, run
+from e2e.support.hosts import Host, run_line
 
 TUNSETIFF = 0x400454CA
 TUNSETOFFLOAD = 0x400454D0
@@ -23,7 +23,7 @@ PACKET_BYTES_MAX = 65600
 
 def limit(host: Host, megabits: float) -> None:
     """Limits the rate towards a host, behind a queue of 50 ms."""
-    run(f"tc qdisc replace dev {host.device} root tbf rate {megabits}mbit burst 64k latency 50ms")
+    run_line(f"tc qdisc replace dev {host.device} root tbf rate {megabits}mbit burst 64k latency 50ms")
 
 
 def delay(host: Host, round_trip: float, loss: float = 0) -> None:
@@ -32,10 +32,10 @@ def delay(host: Host, round_trip: float, loss: float = 0) -> None:
     Call this once per scenario, before the scenario starts any threads.
     """
     device = open_device(TUN_WITHOUT_HEADER)
-    run("ip route add default dev delay table 100")
-    run("ip rule add priority 1 iif delay lookup main")
+    run_line("ip route add default dev delay table 100")
+    run_line("ip rule add priority 1 iif delay lookup main")
     for side in ("from", "to"):
-        run(f"ip rule add priority 2 {side} {host.ip} lookup 100")
+        run_line(f"ip rule add priority 2 {side} {host.ip} lookup 100")
     if os.fork() == 0:
         carry(device, round_trip / 2, loss)
 
@@ -48,11 +48,11 @@ def delay_loopback(round_trip: float) -> int:
     """
     device = open_device(TUN_WITH_VIRTIO_HEADER)
     fcntl.ioctl(device, TUNSETOFFLOAD, OFFLOADS)
-    run("sysctl -qw net.ipv4.conf.delay.route_localnet=1 net.ipv4.conf.delay.accept_local=1")
-    run("ip route add 127.0.0.1 dev delay src 127.0.0.1 table 100 congctl cubic")
-    run("ip rule add priority 1 iif lo lookup 100")
-    run("ip rule add priority 2 lookup local")
-    run("ip rule delete priority 0")
+    run_line("sysctl -qw net.ipv4.conf.delay.route_localnet=1 net.ipv4.conf.delay.accept_local=1")
+    run_line("ip route add 127.0.0.1 dev delay src 127.0.0.1 table 100 congctl cubic")
+    run_line("ip rule add priority 1 iif lo lookup 100")
+    run_line("ip rule add priority 2 lookup local")
+    run_line("ip rule delete priority 0")
     if (process := os.fork()) == 0:
         carry(device, round_trip / 2, 0)
     return process
@@ -62,8 +62,8 @@ def open_device(flags: int) -> int:
     """Creates the TUN device `delay`."""
     device = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"delay", flags))
-    run("sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.delay.rp_filter=0")
-    run("ip link set delay up txqueuelen 10000")
+    run_line("sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.delay.rp_filter=0")
+    run_line("ip link set delay up txqueuelen 10000")
     return device
 
 
