@@ -1,5 +1,5 @@
 # For `promtool test rules`. Each alert fires at its time and no earlier, and not for the healthy series beside it.
-rule_files: [../../examples/deploy/alerts.yml]
+rule_files: [../../../examples/deploy/alerts.yml]
 tests:
   - interval: 1m
     input_series:
