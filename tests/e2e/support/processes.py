@@ -84,6 +84,7 @@ class Processes:
         self.folder = Path(self.stack.enter_context(tempfile.TemporaryDirectory(prefix="qmesh-")))
         self.environment = os.environ | {"PYTHONPATH": PYTHONPATH}
         self.running: list[Process] = []
+        self._logs: dict[Process, Path] = {}
         self.stack.enter_context(logs.watching(self.folder))
         self.stack.callback(self.end)
 
@@ -95,6 +96,9 @@ class Processes:
 
     def log(self, name: str) -> Path:
         return self.folder / f"{name}.log"
+
+    def log_of(self, process: Process) -> Path:
+        return self._logs[process]
 
     def file(self, name: str, text: str) -> str:
         """Writes a file in the folder, and returns its path."""
@@ -114,6 +118,7 @@ class Processes:
         env = {**self.environment, **(variables or {})}
         process = spawn(self.log(name), *command, cwd=cwd or self.folder, env=env, stdin=stdin, stdout=stdout)
         self.running.append(process)
+        self._logs[process] = self.log(name)
         return process
 
     def server(
