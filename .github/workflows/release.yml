@@ -60,12 +60,14 @@ jobs:
         run: python services/cli/release/release.py ${BINARY:+--binary "$BINARY"}
       - name: Install the packages, and run a first service
         if: matrix.libc != 'musl'
-        run: python tests/e2e/languages/installed.py target/packages
+        env:
+          PYTHONPATH: tests
+        run: python -m e2e.languages.installed target/packages
       - name: Install the packages on Alpine, and run a first service
         if: matrix.libc == 'musl'
         run: >-
           docker run --rm --volume "$PWD:/qmesh:ro" --workdir /qmesh python:3.11-alpine
-          sh -c 'apk add nodejs npm && python -B tests/e2e/languages/installed.py target/packages'
+          sh -c 'apk add nodejs npm && PYTHONPATH=tests python -B -m e2e.languages.installed target/packages'
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.platform }}

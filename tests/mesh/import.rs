@@ -1,5 +1,5 @@
 //! A gRPC service as an endpoint, for a client that was generated from the same `.proto` file. The gRPC
-//! server is a gateway on loopback; tests/e2e/gateway/import_grpc.py uses a third-party server.
+//! server is a gateway on loopback; tests/e2e/gateway/test_import_grpc.py uses a third-party server.
 
 use qmesh::{CallError, Code, Context, Identity, Node, Outcome, Reason, Receiver, Status, stream};
 use qmesh_gateway::{

@@ -1,4 +1,4 @@
-//! The Rust examples of the manual, as doctests. `tests/e2e/manual/pages.py` checks that no page is missing.
+//! The Rust examples of the manual, as doctests. `tests/e2e/manual/test_pages.py` checks that no page is missing.
 
 #[doc = include_str!("../../README.md")]
 mod readme {}

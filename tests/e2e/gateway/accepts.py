@@ -1,6 +1,6 @@
 """Compares the connections a second that the gateways of two binaries accept, each with a call or a health check.
 
-    accepts.py BEFORE AFTER [--rounds N]
+    python -m e2e.gateway.accepts BEFORE AFTER [--rounds N]
 
 The binaries take turns in short rounds, so that other load affects both alike. Fails if AFTER has less than 0.9 of
 BEFORE's connections per second of its CPU time, or per second of elapsed time, in the median round.
@@ -14,7 +14,9 @@ import struct
 import sys
 import time
 
-from servers import PATIENCE, Server, Servers, agree, free_port, servers
+from e2e.gateway.servers import GatewayMesh, Server, listening
+from e2e.support.ports import free_port
+from e2e.support.waiting import PATIENCE
 
 RATIO_MIN = 0.9
 CONCURRENT = 50
@@ -24,11 +26,11 @@ CALL = b"POST /echo.Echo/Say" + HEAD + b'content-type: application/json\r\nconte
 REQUESTS = [b"GET /qmesh/health" + HEAD + b"\r\n", CALL]
 
 
-def start(here: Servers, binary: str) -> Server:
+def start(mesh: GatewayMesh, binary: str) -> Server:
     port = free_port()
-    flags = ["--without-proof=anonymous", "--gateway-allow=*", f"--data-dir={here.folder}/{port}"]
+    flags = ["--without-proof=anonymous", "--gateway-allow=*", f"--data-dir={mesh.folder}/{port}"]
     flags.append(f"--gateway={port}")
-    return here.listening(here.start(os.path.abspath(binary), "serve", "echo.Echo", *flags), port)
+    return listening(mesh.start(str(port), os.path.abspath(binary), "serve", "echo.Echo", *flags), port)
 
 
 def cpu_seconds(server: Server) -> float:
@@ -46,7 +48,8 @@ def measure(server: Server) -> dict[str, float]:
             connection.sendall(REQUESTS[number % 2])
         for connection in batch:
             with connection, connection.makefile("rb") as response:
-                agree("the response", response.read()[:12], b"HTTP/1.1 200")
+                status = response.read()[:12]
+                assert status == b"HTTP/1.1 200", f"the response starts with {status!r}"
                 # A reset leaves no socket in TIME_WAIT.
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     seconds = {"elapsed": time.monotonic() - started, "CPU": cpu_seconds(server) - used}
@@ -58,8 +61,8 @@ def main() -> None:
     parser.add_argument("binaries", nargs=2)
     parser.add_argument("--rounds", type=int, default=60)
     options = parser.parse_args()
-    with servers(".") as here:
-        gateways = [start(here, binary) for binary in options.binaries]
+    with GatewayMesh() as mesh:
+        gateways = [start(mesh, binary) for binary in options.binaries]
         rounds = [[measure(gateway) for gateway in gateways] for _ in range(1 + options.rounds)][1:]
     ratios = []
     for clock in ("elapsed", "CPU"):

@@ -1,4 +1,4 @@
-// A generated client of `shop.Cart` on each transport of connect-node. grpc_clients.py runs it:
+// A generated client of `shop.Cart` on each transport of connect-node. test_grpc_clients.py runs it:
 // connect_client.cjs GENERATED URL
 
 const assert = require("node:assert/strict");

@@ -1,4 +1,4 @@
-// Checks a gateway in front of shop.Cart with graphql, graphql-http and graphql-ws. graphql_clients.py runs it.
+// Checks a gateway in front of shop.Cart with graphql, graphql-http and graphql-ws. test_graphql_clients.py runs it.
 // The argument is the address, and the input is the SDL of the contract.
 
 const assert = require("node:assert/strict");

@@ -2,13 +2,13 @@
 
 import os
 import queue
-import sys
 from collections.abc import Callable, Iterator
 from typing import Any
 
 import grpc
 from google.protobuf import message_factory
-from servers import PATIENCE
+
+from e2e.support.waiting import PATIENCE
 
 
 class Stub:
@@ -63,6 +63,5 @@ def failure(call: Callable[[], object]) -> Any:
 def tool(name: str) -> str:
     """Returns the path of a program from the packages in package.json."""
     path = os.path.join(os.environ.get("NODE_PATH", ""), ".bin", name)
-    if not os.path.exists(path):
-        sys.exit(f"{name} is missing: install tests/e2e/gateway/package.json by `npm ci`, and set NODE_PATH to its node_modules")
+    assert os.path.exists(path), f"{name} is missing: install tests/e2e/gateway/package.json by `npm ci`, and set NODE_PATH to its node_modules"
     return path

@@ -1,4 +1,4 @@
-// A grpc-js server with @grpc/reflection, whose only method returns its request. import_sources.py runs it:
+// A grpc-js server with @grpc/reflection, whose only method returns its request. test_import_sources.py runs it:
 // import_node_server.cjs PORT
 
 const process = require("node:process");

@@ -1,4 +1,4 @@
-"""Minimal clients for `memory.py`. Unlike real ones, they can stop in the middle of a message, and need not read."""
+"""Minimal clients for the tests of memory and limits. Unlike real ones, they can stop in the middle of a message, and need not read."""
 
 import asyncio
 import contextlib
@@ -13,7 +13,8 @@ from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.quic.configuration import QuicConfiguration
 from aioquic.quic.connection import QuicConnection
 from hpack import Encoder
-from servers import PATIENCE
+
+from e2e.support.waiting import PATIENCE
 
 CHUNK_BYTES = 256 << 10
 

@@ -1,6 +1,6 @@
-"""A gRPC server for `memory.py`, whose small requests have large replies.
+"""A gRPC server for `test_memory.py`, whose small requests have large replies.
 
-memory_server.py PORT
+python -m e2e.gateway.memory_server PORT
 """
 
 import sys
@@ -11,7 +11,8 @@ from typing import Any
 
 import grpc
 from grpc_reflection.v1alpha import reflection
-from import_calls import SERVICE, Note
+
+from e2e.gateway.lab_server import SERVICE, Note
 
 # JSON needs six characters for each control character.
 TEXTS = {"large": "x" * 4_000_000, "escaped": "\x01" * 15_000_000, "escaped_less": "\x01" * 10_000_000, "item": "x" * 8000}

@@ -3,10 +3,11 @@
 import json
 from typing import Any
 
-from servers import PATIENCE, agree
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 from websockets.typing import Subprotocol
+
+from e2e.support.waiting import PATIENCE
 
 
 class GraphQlSocket:
@@ -16,7 +17,8 @@ class GraphQlSocket:
         protocols = [Subprotocol("graphql-transport-ws")]
         self.socket = connect(f"ws://localhost:{port}/graphql", subprotocols=protocols, proxy=None, open_timeout=PATIENCE, legacy=True)
         self.send({"type": "connection_init", "payload": {"Authorization": f"Bearer {token}"} if token else {}})
-        agree("the first message", self.receive()["type"], "connection_ack")
+        first = self.receive()
+        assert first["type"] == "connection_ack", f"the first message is {first}"
 
     def send(self, message: object) -> None:
         self.socket.send(json.dumps(message))

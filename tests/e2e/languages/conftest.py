@@ -1,21 +1,21 @@
 """Tests across Python, Node.js and Rust.
 
     tests/e2e/languages/stage
-    QMESH_BINARY=target/debug/qmesh python -m pytest tests/e2e/languages
+    python -m pytest tests/e2e/languages
 
 The binary `languages` must be beside `qmesh`. QMESH_EXAMPLES sets the number of examples of each property test.
 """
 
 import os
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import qmesh
 from hypothesis import HealthCheck, settings
 from hypothesis.configuration import set_hypothesis_home_dir
-from mesh import Mesh, started
-from programs import PATIENCE_SECONDS, STAGE
+
+from e2e.languages.mesh import ProgramMesh, started
+from e2e.languages.programs import PATIENCE_SECONDS, STAGE
 
 set_hypothesis_home_dir(STAGE / "hypothesis")
 examples = int(os.environ.get("QMESH_EXAMPLES", "15"))
@@ -24,13 +24,8 @@ settings.load_profile("seeded")
 
 
 @pytest.fixture(scope="session")
-def binary() -> Path:
-    return Path(os.environ["QMESH_BINARY"]).resolve()
-
-
-@pytest.fixture(scope="session")
-def mesh(binary: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+def mesh() -> Iterator[ProgramMesh]:
     """A mesh without OpenTelemetry, which this process calls as the node `tests`."""
-    with started(binary, tmp_path_factory.mktemp("mesh")) as mesh:
-        qmesh.configure(name="tests", data_dir=mesh.folder / ".qmesh", call_timeout=f"{PATIENCE_SECONDS}s")
+    with started() as mesh:
+        qmesh.configure(name="tests", data_dir=mesh.data_dir, call_timeout=f"{PATIENCE_SECONDS}s")
         yield mesh

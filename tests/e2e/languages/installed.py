@@ -1,11 +1,11 @@
-#!/usr/bin/env python3
 """Installs the built packages into empty projects, and runs the programs of the two pages on a first service.
 
-    installed.py PACKAGES
-    installed.py --git
+    python -m e2e.languages.installed PACKAGES
+    python -m e2e.languages.installed --git
 
-PACKAGES is the output of services/cli/release/packages.py. The projects are outside the checkout, and have neither cargo nor
-QMESH_BINARY. This runs on Linux, macOS and Windows, and needs only Python, Node.js and their registries.
+PYTHONPATH must have `tests`. PACKAGES is the output of services/cli/release/packages.py.
+The projects are outside the checkout, and have neither cargo nor QMESH_BINARY.
+This runs on Linux, macOS and Windows, and needs only Python, Node.js and their registries.
 
 With `--git`, the packages are installed from HEAD of this repository. Only those installations see cargo and this environment.
 """
@@ -18,7 +18,9 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from programs import ROOT, output, running
+from e2e.languages.programs import PATIENCE_SECONDS, running
+from e2e.support.paths import ROOT
+from e2e.support.processes import run
 
 PATH = os.pathsep.join(folder for folder in os.get_exec_path() if not shutil.which("cargo", path=folder))
 CLEAN = {name: value for name, value in os.environ.items() if not name.startswith(("QMESH_", "PYTHONPATH", "NODE_PATH"))} | {"PATH": PATH}
@@ -29,14 +31,14 @@ BUILD_SECONDS = 3 * 3600
 def python(packages: Path | None, project: Path) -> None:
     save_files("python.md", project)
     scripts = project / ".venv" / ("Scripts" if os.name == "nt" else "bin")
-    output([sys.executable, "-m", "venv", "--without-pip", ".venv"], project, CLEAN)
+    run(sys.executable, "-m", "venv", "--without-pip", ".venv", cwd=project, env=CLEAN, timeout=PATIENCE_SECONDS)
     interpreter = tool("python", str(scripts))
     install = [sys.executable, "-m", "pip", "--python", interpreter, "install", "--disable-pip-version-check"]
     if packages:
         [wheel] = packages.glob("qmesh_sdk-*.whl")
-        output([*install, wheel], project, CLEAN, INSTALL_SECONDS)
+        run(*install, wheel, cwd=project, env=CLEAN, timeout=INSTALL_SECONDS)
     else:
-        output([*install, f"git+{ROOT.as_uri()}#subdirectory=services/python"], project, os.environ, BUILD_SECONDS)
+        run(*install, f"git+{ROOT.as_uri()}#subdirectory=services/python", cwd=project, env=os.environ, timeout=BUILD_SECONDS)
     with running([interpreter, "shop.py"], project, CLEAN, "running") as shop:
         shop.wait_until_ready()
         expect("120", [tool("qmesh", str(scripts)), "call", "shop.Cart/add", '{"sku":"pear"}', "--by-key", "ada"], project)
@@ -49,23 +51,24 @@ def node(packages: Path | None, project: Path) -> None:
     flags = ["--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund"]
     if packages:
         [library], [binary] = packages.glob("qmesh-node-*.tgz"), packages.glob("qmesh-cli-*.tgz")
-        output([tool("npm"), "install", *flags, library, binary], project, CLEAN, INSTALL_SECONDS)
+        run(tool("npm"), "install", *flags, library, binary, cwd=project, env=CLEAN, timeout=INSTALL_SECONDS)
     else:
         with tempfile.TemporaryDirectory() as clone:
-            output([tool("git"), "clone", "--quiet", "--depth=1", ROOT.as_uri(), clone], project, CLEAN)
-            output([sys.executable, Path(clone, "services/cli/release/install_npm.py")], project, os.environ, BUILD_SECONDS)
-    output([tool("npm"), "install", *flags, "zod", "typescript", "@types/node@20"], project, CLEAN, INSTALL_SECONDS)
-    output([tool("npm"), "ci", *flags], project, CLEAN, INSTALL_SECONDS)
+            run(tool("git"), "clone", "--quiet", "--depth=1", ROOT.as_uri(), clone, cwd=project, env=CLEAN, timeout=PATIENCE_SECONDS)
+            run(sys.executable, Path(clone, "services/cli/release/install_npm.py"), cwd=project, env=os.environ, timeout=BUILD_SECONDS)
+    run(tool("npm"), "install", *flags, "zod", "typescript", "@types/node@20", cwd=project, env=CLEAN, timeout=INSTALL_SECONDS)
+    run(tool("npm"), "ci", *flags, cwd=project, env=CLEAN, timeout=INSTALL_SECONDS)
     qmesh, tsc = (tool(name, str(project / "node_modules/.bin")) for name in ["qmesh", "tsc"])
     # The client imports types that are generated from the running service.
     client = (project / "total.ts").rename(project / "total.later")
-    output([tsc], project, CLEAN)
+    run(tsc, cwd=project, env=CLEAN, timeout=PATIENCE_SECONDS)
     with running([tool("node"), "cart.js"], project, CLEAN, "serving shop.Cart") as cart:
         cart.wait_until_ready()
         expect("1", [qmesh, "call", "shop.Cart/AddItem", "--by-key", "ada", '{"name":"pear","cents":120}'], project)
-        (project / "contract.ts").write_text(output([qmesh, "contract", "show", "shop.Cart", "--as", "ts"], project, CLEAN), encoding="utf-8")
+        contract = run(qmesh, "contract", "show", "shop.Cart", "--as", "ts", cwd=project, env=CLEAN, timeout=PATIENCE_SECONDS)
+        (project / "contract.ts").write_text(contract, encoding="utf-8")
         client.rename(project / "total.ts")
-        output([tsc], project, CLEAN)
+        run(tsc, cwd=project, env=CLEAN, timeout=PATIENCE_SECONDS)
         expect("120", [tool("node"), "total.js"], project)
 
 
@@ -80,8 +83,8 @@ def tool(name: str, path: str = PATH) -> str:
 
 
 def expect(expected: str, command: list[str | Path], project: Path) -> None:
-    if (printed := output(command, project, CLEAN).strip()) != expected:
-        sys.exit(f"error: {command} printed {printed!r} instead of {expected!r}")
+    printed = run(*command, cwd=project, env=CLEAN, timeout=PATIENCE_SECONDS).strip()
+    assert printed == expected, f"{command} printed {printed!r} instead of {expected!r}"
 
 
 def main() -> None:

@@ -9,8 +9,9 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from pathlib import Path
 
+from e2e.support.paths import PYTHONPATH, ROOT
+
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
 #: Where the script `stage` compiles the TypeScript programs.
 STAGE = ROOT / "target/languages"
 #: The limit for anything that is expected to happen.
@@ -20,11 +21,14 @@ PATIENCE_SECONDS = 60
 def environment(qmesh: Path, **variables: str) -> dict[str, str]:
     """Selects the binary and the checkout's Python package, and drops the user's settings."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("QMESH_", "OTEL_"))}
-    return inherited | {"QMESH_BINARY": str(qmesh), "PYTHONPATH": str(ROOT / "services/python/src")} | variables
+    return inherited | {"QMESH_BINARY": str(qmesh), "PYTHONPATH": PYTHONPATH} | variables
 
 
 class Program:
-    """A process whose output is copied to standard error, with that of its node."""
+    """A process whose output is copied to standard error, with that of its node.
+
+    Unlike `Processes`, it fails if the node outlives the program, and it also works on Windows.
+    """
 
     def __init__(self, command: list[str | Path], folder: Path, variables: Mapping[str, str], ready: str) -> None:
         self.process = subprocess.Popen(command, cwd=folder, env=variables, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, encoding="utf-8")
@@ -61,7 +65,3 @@ def running(command: list[str | Path], folder: Path, variables: Mapping[str, str
         yield program
     finally:
         program.stop()
-
-
-def output(command: list[str | Path], folder: Path, variables: Mapping[str, str], timeout: float = PATIENCE_SECONDS) -> str:
-    return subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.PIPE, encoding="utf-8", check=True, timeout=timeout).stdout

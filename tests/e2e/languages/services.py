@@ -8,10 +8,11 @@ from collections.abc import AsyncIterable, AsyncIterator
 from dataclasses import dataclass
 from typing import Literal
 
-import generated
 import qmesh
-from spelling import spell
-from tracing import export_spans
+
+from e2e.languages import generated
+from e2e.languages.spelling import spell
+from e2e.languages.tracing import export_spans
 
 
 class Color(enum.Enum):

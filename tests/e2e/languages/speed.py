@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Measures calls in Python and Node.js beside gRPC, and their durable calls beside Rust's.
 
-    speed.py QMESH [--seconds 2] [--rounds 3]
+    python -m e2e.languages.speed QMESH [--seconds 2] [--rounds 3]
 
 QMESH is the binary, with the binary `languages` beside it. Run `stage` first, and this script in a network namespace, as
 `tests/long languages` does. Each system is a server and a calling program with default settings. With qmesh, each of the two has
@@ -21,7 +20,7 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from programs import HERE, PATIENCE_SECONDS, STAGE, environment, running
+from e2e.languages.programs import HERE, PATIENCE_SECONDS, STAGE, environment, running
 
 CALLERS = 64
 KEYS = 10_000

@@ -2,25 +2,23 @@
 
 import asyncio
 import itertools
-import json
 import queue
 import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from typing import Protocol
 
 import grpc
 import pytest
 import qmesh
-from generated import Middle
-from mesh import Mesh, started
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2_grpc
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest, ExportTraceServiceResponse
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
-from programs import HERE, PATIENCE_SECONDS
 
-from services import Inbox
+from e2e.languages.generated import Middle
+from e2e.languages.mesh import ProgramMesh, started
+from e2e.languages.programs import HERE, PATIENCE_SECONDS
+from e2e.languages.services import Inbox
 
 
 @qmesh.contract("languages.Front")
@@ -52,9 +50,9 @@ def receiver() -> Iterator[Receiver]:
     server.stop(None).wait()
 
 
-def test_the_sdks_and_the_nodes_export_one_trace(binary: Path, tmp_path: Path, receiver: Receiver) -> None:
-    with started(binary, tmp_path, OTEL_EXPORTER_OTLP_ENDPOINT=receiver.endpoint, OTEL_METRICS_EXPORTER="none", OTEL_BSP_SCHEDULE_DELAY="50") as mesh:
-        trace_id = mesh.run(sys.executable, HERE / "visitor.py").strip()
+def test_the_sdks_and_the_nodes_export_one_trace(receiver: Receiver) -> None:
+    with started(OTEL_EXPORTER_OTLP_ENDPOINT=receiver.endpoint, OTEL_METRICS_EXPORTER="none", OTEL_BSP_SCHEDULE_DELAY="50") as mesh:
+        trace_id = mesh.output(sys.executable, HERE / "visitor.py").strip()
         spans: dict[bytes, tuple[str, Span]] = {}
         while not (chain := ancestry(spans)):
             program, span = receiver.spans.get(timeout=PATIENCE_SECONDS)
@@ -87,11 +85,11 @@ def ancestry(spans: dict[bytes, tuple[str, Span]]) -> list[tuple[str, Span]]:
     return chain
 
 
-def test_qmesh_trace_shows_one_trace_without_an_sdk(mesh: Mesh) -> None:
+def test_qmesh_trace_shows_one_trace_without_an_sdk(mesh: ProgramMesh) -> None:
     # Nodes retain only some traces under load, but all of the command line's.
-    hops = json.loads(mesh.run(mesh.qmesh, "call", "languages.Front/visit", "-o", "json"))
+    hops = mesh.ask("call", "languages.Front/visit")
     [trace_id] = {hop["trace_id"] for hop in hops}
-    spans = {span["span"]: span for span in json.loads(mesh.run(mesh.qmesh, "trace", trace_id, "-o", "json"))}
+    spans = {span["span"]: span for span in mesh.ask("trace", trace_id)}
     chain = [span for span in spans.values() if (span["name"], span["kind"]) == ("languages.Back/visit", "server")]
     while chain[0]["parent"]:
         chain.insert(0, spans[chain[0]["parent"]])

@@ -7,7 +7,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import sys
 import sysconfig
 import zipfile
@@ -16,9 +15,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from installed import CLEAN, INSTALL_SECONDS, PATH
-from programs import ROOT, output
-from registry import Registry, serving
+
+from e2e.languages.installed import CLEAN, INSTALL_SECONDS, PATH
+from e2e.languages.programs import PATIENCE_SECONDS
+from e2e.languages.registry import Registry, serving
+from e2e.support.paths import QMESH, ROOT
+from e2e.support.processes import attempt, run
 
 TOOLS = ROOT / "target/node-package"
 SOURCES = ["LICENSE-*", "services/cli/Cargo.toml", "services/cli/release", "services/typescript", "services/python"]
@@ -52,18 +54,10 @@ class User:
     variables: dict[str, str]
 
     def run(self, *command: str | Path, **variables: str) -> str:
-        return output(list(command), self.project, self.variables | variables, INSTALL_SECONDS).strip()
+        return run(*command, cwd=self.project, env=self.variables | variables, timeout=INSTALL_SECONDS).strip()
 
     def error_of(self, *command: str | Path, **variables: str) -> str:
-        environment = self.variables | variables
-        ended = subprocess.run(
-            command,
-            cwd=self.project,
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=INSTALL_SECONDS,
-        )
+        ended = attempt(*command, cwd=self.project, env=self.variables | variables, timeout=INSTALL_SECONDS)
         assert ended.returncode != 0
         assert "Traceback" not in ended.stderr
         return ended.stderr
@@ -82,10 +76,10 @@ class User:
 
 
 @pytest.fixture(scope="module")
-def launcher(binary: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def launcher(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("launcher")
     (folder / "qmesh.c").write_text(LAUNCHER)
-    output(["cc", f'-DBINARY="{binary}"', "-o", "qmesh", "qmesh.c"], folder, os.environ)
+    run("cc", f'-DBINARY="{QMESH}"', "-o", "qmesh", "qmesh.c", cwd=folder, env=os.environ, timeout=PATIENCE_SECONDS)
     return folder / "qmesh"
 
 
@@ -93,13 +87,13 @@ def launcher(binary: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 def checkout(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A repository with the packages' files as they are now, committed or not."""
     folder = tmp_path_factory.mktemp("checkout")
-    listed = output(["git", "ls-files", "--cached", "--others", "--exclude-standard", *SOURCES], ROOT, CLEAN)
+    listed = run("git", "ls-files", "--cached", "--others", "--exclude-standard", *SOURCES, cwd=ROOT, env=CLEAN, timeout=PATIENCE_SECONDS)
     for name in listed.splitlines():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, folder / name, follow_symlinks=False)
     author = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
     for command in [["init", "--quiet"], ["add", "."], [*author, "commit", "--quiet", "--message=Add"]]:
-        output(["git", *command], folder, CLEAN | {"HOME": str(folder)})
+        run("git", *command, cwd=folder, env=CLEAN | {"HOME": str(folder)}, timeout=PATIENCE_SECONDS)
     (folder / "target").mkdir()
     (folder / "target/node-package").symlink_to(TOOLS)
     return folder
@@ -179,9 +173,7 @@ def test_editable_wheels_and_sdists_build_nothing(user: User, checkout: Path) ->
     user.get_cargo()
 
     def build(source: Path, *options: str) -> None:
-        output(
-            [sys.executable, "-m", "hatchling", "build", "-d", user.home, *options], source, user.variables
-        )
+        run(sys.executable, "-m", "hatchling", "build", "-d", user.home, *options, cwd=source, env=user.variables, timeout=PATIENCE_SECONDS)
 
     build(checkout / "services/python", "--target=wheel:editable", "--hooks-only")
     build(checkout / "services/python", "--target=sdist")

@@ -5,13 +5,14 @@ from pathlib import Path
 
 import pytest
 import qmesh
-from mesh import Mesh
-from programs import HERE, STAGE
+
+from e2e.languages.mesh import ProgramMesh
+from e2e.languages.programs import HERE, STAGE
 
 
 @pytest.mark.parametrize("script", [[sys.executable, HERE / "publisher.py"], ["node", STAGE / "publisher.js"]], ids=["python", "node"])
-def test_the_first_message_of_a_short_script_reaches_other_programs(mesh: Mesh, script: list[str | Path]) -> None:
+def test_the_first_message_of_a_short_script_reaches_other_programs(mesh: ProgramMesh, script: list[str | Path]) -> None:
     for text in ["from a new node", "from a restarted node"]:
-        mesh.run(*script, text)
+        mesh.output(*script, text)
         for inbox in ["languages.PythonInbox", "languages.NodeInbox"]:
             assert qmesh.wait(qmesh.client(inbox, timeout=15).take()) == text

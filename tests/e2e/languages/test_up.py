@@ -5,14 +5,16 @@ import json
 import shlex
 import signal
 import sys
-import time
-from collections.abc import Callable
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 
 import pytest
-from mesh import Mesh
-from programs import PATIENCE_SECONDS, STAGE, environment, running
+
+from e2e.languages.mesh import ProgramMesh
+from e2e.languages.programs import PATIENCE_SECONDS, STAGE, running
+from e2e.support import waiting
 
 BACK = """
 import { contract, serve } from "@qmesh/node";
@@ -37,12 +39,13 @@ class Front:
 qmesh.run(Front())
 """
 
+wait = partial(waiting.wait, seconds=PATIENCE_SECONDS, interval=0.2)
 
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + PATIENCE_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.2)
+
+@pytest.fixture
+def mesh() -> Iterator[ProgramMesh]:
+    with ProgramMesh() as mesh:
+        yield mesh
 
 
 def has_process(folder: Path) -> bool:
@@ -54,28 +57,27 @@ def has_process(folder: Path) -> bool:
 
 
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
-def test_a_drain_finishes_calls_and_no_process_stays(binary: Path, tmp_path: Path, ending: signal.Signals) -> None:
-    (tmp_path / "node_modules").symlink_to(STAGE / "node_modules")
-    (tmp_path / "back.mjs").write_text(BACK)
-    (tmp_path / "front.py").write_text(FRONT)
-    (tmp_path / "Procfile").write_text(f"back: node back.mjs\nfront: {shlex.quote(sys.executable)} front.py\n")
-    mesh = Mesh(binary, tmp_path, environment(binary))
+def test_a_drain_finishes_calls_and_no_process_stays(mesh: ProgramMesh, ending: signal.Signals) -> None:
+    (mesh.folder / "node_modules").symlink_to(STAGE / "node_modules")
+    (mesh.folder / "back.mjs").write_text(BACK)
+    (mesh.folder / "front.py").write_text(FRONT)
+    (mesh.folder / "Procfile").write_text(f"back: node back.mjs\nfront: {shlex.quote(sys.executable)} front.py\n")
 
     def nodes() -> set[str]:
-        services = json.loads(mesh.run(binary, "services", "-ojson"))
+        services = mesh.ask("services")
         return {node for service in services if service["name"].startswith("up.") for node in service["nodes"]}
 
-    with running([binary, "up", "--copies=back=2"], tmp_path, mesh.variables, "has started") as up:
+    with running([mesh.qmesh, "up", "--copies=back=2"], mesh.folder, mesh.environment, "has started") as up:
         up.wait_until_ready()
-        wait_until(lambda: nodes() == {"back", "back.2", "front"})
+        wait("the three nodes", lambda: nodes() == {"back", "back.2", "front"})
         if ending == signal.SIGKILL:
             up.process.kill()
-            wait_until(lambda: not has_process(tmp_path))
+            wait("the end of all processes", lambda: not has_process(mesh.folder))
             return
         with ThreadPoolExecutor() as pool:
-            answer = pool.submit(mesh.run, binary, "call", "up.Front/ask")
-            wait_until((tmp_path / "asked").exists)
+            answer = pool.submit(mesh.output, mesh.qmesh, "call", "up.Front/ask")
+            wait("the call", (mesh.folder / "asked").exists)
             up.process.send_signal(ending)
             assert json.loads(answer.result()) in ("back.1", "back.2")
         assert up.process.wait(PATIENCE_SECONDS) == 0
-        assert not has_process(tmp_path)
+        assert not has_process(mesh.folder)

@@ -12,12 +12,13 @@ from typing import Any, Protocol, TypeVar
 
 import pytest
 import qmesh
-from generated import Rust, Sample, ShapeBitmap, ShapeCircle, ShapeEmpty, Tree
 from hypothesis import example, given
 from hypothesis import strategies as st
-from mesh import Mesh
-from programs import HERE, STAGE
-from spelling import spell
+
+from e2e.languages.generated import Rust, Sample, ShapeBitmap, ShapeCircle, ShapeEmpty, Tree
+from e2e.languages.mesh import ProgramMesh
+from e2e.languages.programs import HERE, STAGE
+from e2e.languages.spelling import spell
 
 T = TypeVar("T")
 
@@ -205,7 +206,7 @@ def test_an_error_keeps_its_message(message: str) -> None:
 
 
 @pytest.mark.parametrize(("language", "file", "header"), [("python", "generated.py", "# ruff: noqa: E501\n"), ("ts", "generated.ts", "")])
-def test_the_generated_clients_are_current(mesh: Mesh, language: str, file: str, header: str) -> None:
+def test_the_generated_clients_are_current(mesh: ProgramMesh, language: str, file: str, header: str) -> None:
     current = STAGE / f"{file}.current"
-    current.write_text(header + mesh.run(mesh.qmesh, "contract", "show", "languages.Rust", "languages.Middle", "--as", language))
+    current.write_text(header + mesh.output(mesh.qmesh, "contract", "show", "languages.Rust", "languages.Middle", "--as", language))
     assert (HERE / file).read_text() == current.read_text(), f"copy {current} to {HERE / file}"

@@ -18,8 +18,9 @@ from typing import TypeVar
 
 import pytest
 import qmesh
-from mesh import Mesh
-from programs import HERE, PATIENCE_SECONDS, STAGE
+
+from e2e.languages.mesh import ProgramMesh
+from e2e.languages.programs import HERE, PATIENCE_SECONDS, STAGE
 
 T = TypeVar("T")
 KILL_EVERY = int(os.environ.get("QMESH_KILL_EVERY", "17"))
@@ -140,13 +141,13 @@ def effects_of(folder: Path, name: str) -> dict[str, int]:
 @pytest.mark.parametrize(
     ("language", "victim"), [("rust", "worker"), ("python", "worker"), ("python", "node"), ("node", "worker"), ("node", "node")]
 )
-def test_each_scenario_ends_as_if_nothing_was_killed(mesh: Mesh, tmp_path: Path, language: str, victim: str) -> None:
+def test_each_scenario_ends_as_if_nothing_was_killed(mesh: ProgramMesh, tmp_path: Path, language: str, victim: str) -> None:
     prefix = f"{language}_{victim}"
     node = prefix.replace("_", "-")
     (tmp_path / "points").mkdir()
-    variables = mesh.variables | {"QMESH_NAME": node, "SCENARIOS_FOLDER": str(tmp_path), "SCENARIOS_PREFIX": prefix, "KILL_EVERY": str(KILL_EVERY)}
+    variables = mesh.environment | {"QMESH_NAME": node, "SCENARIOS_FOLDER": str(tmp_path), "SCENARIOS_PREFIX": prefix, "KILL_EVERY": str(KILL_EVERY)}
     if victim == "node":
-        variables["KILL_NODE"] = str(mesh.folder / ".qmesh/nodes" / node / "host.json")
+        variables["KILL_NODE"] = str(mesh.data_dir / "nodes" / node / "host.json")
     commands: dict[str, list[str | Path]] = {
         "rust": [mesh.qmesh.with_name("languages")],
         "python": [sys.executable, HERE / "scenarios.py"],

@@ -4,7 +4,8 @@ import asyncio
 
 import qmesh
 from opentelemetry import trace
-from tracing import export_spans
+
+from e2e.languages.tracing import export_spans
 
 
 async def main() -> None:

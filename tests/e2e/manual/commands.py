@@ -1,7 +1,4 @@
-#!/usr/bin/env python3
 """Runs the shell commands of the manual.
-
-    commands.py DIRECTORY_OF_QMESH [PAGE...]
 
 Each page runs from top to bottom in one shell, in an empty directory, and in namespaces of its own whose only interface is
 loopback. That needs root. The commands are the lines of `sh` blocks, and the lines behind `$ ` in `console` blocks. A command that
@@ -22,10 +19,11 @@ import sys
 import tempfile
 import time
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[3]
+from e2e.support.isolation import isolated
+from e2e.support.paths import BUILT, ROOT
+
 PARTS = ("start", "guides", "interop", "operate", "reference")
 MANUAL = [
     ROOT / "README.md",
@@ -34,13 +32,11 @@ MANUAL = [
     ROOT / "examples/polyglot/README.md",
 ]
 PAGE_SECONDS = 150
-PAGES_AT_ONCE = 3
 
 PIECE = re.compile(r"<!-- (?P<directive>run|file|run by):\s(?P<argument>.*?)-->|^```(?P<language>[^\n]*)\n(?P<block>.*?)^```$", re.DOTALL | re.MULTILINE)
 
 PRELUDE = r"""
 set -o pipefail
-ip link set lo up
 __started=() __retry_until=0
 __run() {
     printf '$ %s\n' "$1"
@@ -64,6 +60,10 @@ __finish() {
     done
 }
 """
+
+
+def name_of(page: Path) -> str:
+    return str(page.relative_to(ROOT))
 
 
 def commands(text: str) -> Iterator[str]:
@@ -104,32 +104,19 @@ def steps(page: Path) -> Iterator[str]:
         directive = None
 
 
-def run(name: str, recipe: Iterable[str], built: Path, repository: Path = ROOT) -> bool:
+def follow(name: str, recipe: Iterable[str], repository: Path = ROOT) -> None:
     began = time.monotonic()
     in_background = re.compile(r"[^&]&\s*(#[^\n]*)?$")
     script = [f"{'__start' if in_background.search(step) else '__run'} {shlex.quote(step)}" for step in recipe]
     if not script:
-        return True
+        return
     with tempfile.TemporaryDirectory() as directory, tempfile.TemporaryFile("w+", errors="replace") as log:
-        path = os.pathsep.join([str(built), str(Path(sys.executable).parent), os.environ["PATH"]])
-        environment = os.environ | {"PATH": path, "HOME": directory, "REPOSITORY": str(repository), "BUILT": str(built)}
-        isolated = ["timeout", "--signal=KILL", str(PAGE_SECONDS), "unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
-        shell = ["bash", "-c", "\n".join([PRELUDE, *script, "__finish"])]
-        code = subprocess.run([*isolated, *shell], cwd=directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log).returncode
+        path = os.pathsep.join([str(BUILT), str(Path(sys.executable).parent), os.environ["PATH"]])
+        environment = os.environ | {"PATH": path, "HOME": directory, "REPOSITORY": str(repository), "BUILT": str(BUILT)}
+        # A reader has neither variable: a page must use the packages that it installs, and their binary.
+        shell = ["env", "--unset=PYTHONPATH", "--unset=QMESH_BINARY", "bash", "-c", "\n".join([PRELUDE, *script, "__finish"])]
+        command = ["timeout", "--signal=KILL", str(PAGE_SECONDS), *isolated(*shell)]
+        code = subprocess.run(command, cwd=directory, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log).returncode
         log.seek(0)
-        ending = "" if code == 0 else f", failed with {code}:\n{log.read()[-6000:]}"
-    print(f"{name}: {len(script)} commands in {time.monotonic() - began:.1f} s{ending}", flush=True)
-    return code == 0
-
-
-def main() -> None:
-    built = Path(sys.argv[1]).resolve()
-    pages = [Path(page).resolve() for page in sys.argv[2:]] or MANUAL
-    with ThreadPoolExecutor(PAGES_AT_ONCE) as pool:
-        passed = list(pool.map(lambda page: run(str(page.relative_to(ROOT)), steps(page), built), pages))
-    if not all(passed):
-        sys.exit(f"{passed.count(False)} pages have commands that fail")
-
-
-if __name__ == "__main__":
-    main()
+        assert code == 0, f"{name} has failed with {code}:\n{log.read()[-6000:]}"
+    print(f"{name}: {len(script)} commands in {time.monotonic() - began:.1f} s")

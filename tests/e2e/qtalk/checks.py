@@ -5,12 +5,12 @@ import random
 from collections.abc import Awaitable
 from typing import Any
 
-from carriers import Carrier
-from functions import error, interop, mirror, wrap, wrap_each
-from peer import Call, Function, Peer, RemoteError, talking
-from spelling import Spelling
+from e2e.qtalk.carriers import Carrier
+from e2e.qtalk.functions import error, interop, mirror, wrap, wrap_each
+from e2e.qtalk.peer import Call, Function, Peer, RemoteError, talking
+from e2e.qtalk.spelling import Spelling
+from e2e.support.waiting import PATIENCE
 
-PATIENCE = 30
 AT_ONCE = 40
 VALUES: list[object] = [None, True, 0, -1, 1 << 40, 2.5, "", 'ünï "✓" 𝄞\n', [], [1, [2, [3]]], {"a": {"b": [None, False]}}]
 
@@ -29,41 +29,41 @@ async def check_all(carrier: Carrier, spelling: Spelling) -> None:
 
 async def error_fails_with_its_text(peer: Peer) -> None:
     for text in ("boom", 'ünï "✓"\n'):
-        agree(await error_of(peer.call("Error", [text])), text)
-        agree(await error_of(peer.call("Error", text)), text)
-    agree(await error_of(peer.call("/Error", ["with a slash"])), "with a slash")
+        assert same(await error_of(peer.call("Error", [text])), text)
+        assert same(await error_of(peer.call("Error", text)), text)
+    assert same(await error_of(peer.call("/Error", ["with a slash"])), "with a slash")
 
 
 async def other_selectors_are_not_found(peer: Peer) -> None:
     for selector, cleaned in (("Nothing", "/Nothing"), ("a.b.C", "/a/b/C"), ("/a/B", "/a/B"), ("", "/"), ("unary", "/unary")):
-        agree(await error_of(peer.call(selector, None)), f"not found: {cleaned}")
+        assert same(await error_of(peer.call(selector, None)), f"not found: {cleaned}")
 
 
 async def unary_returns_what_its_callback_gives(peer: Peer) -> None:
     serve(peer, "Unary", wrap)
     for value in values_of(peer):
-        agree(await peer.call("Unary", [value]), {"got": [value]})
+        assert same(await peer.call("Unary", [value]), {"got": [value]})
     # The arguments need not be an array.
     for value in (None, "bare", {"a": 1}):
-        agree(await peer.call("Unary", value), {"got": value})
+        assert same(await peer.call("Unary", value), {"got": value})
 
 
 async def a_large_frame_arrives_whole(peer: Peer) -> None:
     serve(peer, "Unary", wrap)
     text = "x" * (peer.spelling.manner.bulk_bytes // 8)
-    agree(await peer.call("Unary", [text]), {"got": [text]})
+    assert same(await peer.call("Unary", [text]), {"got": [text]})
 
 
 async def the_error_of_a_callback_reaches_the_caller(peer: Peer) -> None:
     for name in ("Unary", "Stream", "Bytes"):
         serve(peer, name, error)
         text = await error_of(peer.call(name, ["out of pears"]))
-        agree(text.removeprefix("remote: "), "out of pears")
+        assert same(text.removeprefix("remote: "), "out of pears")
 
 
 async def an_answer_may_precede_the_confirmation(peer: Peer) -> None:
     peer.early_answers.append("early")
-    agree(await peer.call("Unary", [1]), "early")
+    assert same(await peer.call("Unary", [1]), "early")
 
 
 async def many_calls_are_open_at_once(peer: Peer) -> None:
@@ -74,19 +74,19 @@ async def many_calls_are_open_at_once(peer: Peer) -> None:
         await wrap(call, arguments)
 
     serve(peer, "Unary", meet)
-    agree(await asyncio.gather(*(peer.call("Unary", [number]) for number in range(AT_ONCE))), [{"got": [number]} for number in range(AT_ONCE)])
+    assert same(await asyncio.gather(*(peer.call("Unary", [number]) for number in range(AT_ONCE))), [{"got": [number]} for number in range(AT_ONCE)])
 
 
 async def stream_relays_frames_and_the_half_close_of_the_caller(peer: Peer) -> None:
     serve(peer, "Stream", wrap_each)
     first, call = await peer.stream("Stream", ["hello"])
-    agree(first, {"got": ["hello"]})
+    assert same(first, {"got": ["hello"]})
     # Each frame has to come back before the next is sent, so a relay cannot collect them.
     for value in values_of(peer):
         await call.send(value)
-        agree(await call.receive(), {"got": value})
+        assert same(await call.receive(), {"got": value})
     call.channel.close_write()
-    agree([value async for value in call.values()], ["after your end"])
+    assert same([value async for value in call.values()], ["after your end"])
     await call.channel.closed()
 
 
@@ -101,10 +101,10 @@ async def both_relays_pass_on_the_half_close_of_the_callback(peer: Peer) -> None
 
     serve(peer, "Stream", listen)
     _, call = await peer.stream("Stream", [None])
-    agree([value async for value in call.values()], ["my last"])
+    assert same([value async for value in call.values()], ["my last"])
     await call.send("after your end")
     call.channel.close_write()
-    agree(await heard.get(), ["after your end"])
+    assert same(await heard.get(), ["after your end"])
 
     async def listen_to_bytes(call: Call, _: object) -> None:
         await call.answer(None, continues=True)
@@ -113,10 +113,10 @@ async def both_relays_pass_on_the_half_close_of_the_callback(peer: Peer) -> None
 
     serve(peer, "Bytes", listen_to_bytes)
     _, call = await peer.stream("Bytes", [None])
-    agree(await read_all(call), b"")
+    assert same(await read_all(call), b"")
     await call.channel.write(b"after your end")
     call.channel.close_write()
-    agree(await heard.get(), [b"after your end"])
+    assert same(await heard.get(), [b"after your end"])
 
 
 async def bytes_relays_megabytes_both_ways(peer: Peer) -> None:
@@ -127,9 +127,9 @@ async def bytes_relays_megabytes_both_ways(peer: Peer) -> None:
     serve(peer, "Bytes", mirror)
     data = random.Random(1).randbytes(peer.spelling.manner.bulk_bytes)
     first, call = await peer.stream("Bytes", ["hello"])
-    agree(first, {"got": ["hello"]})
+    assert same(first, {"got": ["hello"]})
     _, returned = await asyncio.gather(send(call, data), read_all(call))
-    agree(returned, data + b"after your end")
+    assert same(returned, data + b"after your end")
     await call.channel.closed()
 
 
@@ -152,19 +152,19 @@ async def the_other_side_calls_the_interop_functions_of_python(peer: Peer) -> No
         serve(peer, name, function)
 
     relay_once("Unary", wrap)
-    agree(await peer.call("Unary", [7]), {"got": [7]})
+    assert same(await peer.call("Unary", [7]), {"got": [7]})
 
     relay_once("Stream", wrap_each)
     first, call = await peer.stream("Stream", [7])
     await call.send(8)
     call.channel.close_write()
-    agree([first] + [value async for value in call.values()], [{"got": [7]}, {"got": 8}, "after your end"])
+    assert same([first] + [value async for value in call.values()], [{"got": [7]}, {"got": 8}, "after your end"])
 
     relay_once("Bytes", mirror)
     first, call = await peer.stream("Bytes", [7])
     await call.channel.write(b"\x00\xff")
     call.channel.close_write()
-    agree([first, await read_all(call)], [{"got": [7]}, b"\x00\xffafter your end"])
+    assert same([first, await read_all(call)], [{"got": [7]}, b"\x00\xffafter your end"])
 
 
 CHECKS = [
@@ -205,11 +205,6 @@ async def error_of(call: Awaitable[Any]) -> str:
     except RemoteError as failure:
         return str(failure)
     raise AssertionError(f"the call returned {value!r}, and should have failed")
-
-
-def agree(found: object, expected: object) -> None:
-    if not same(found, expected):
-        raise AssertionError(f"\n  found    {found!r:.500}\n  expected {expected!r:.500}")
 
 
 def same(found: object, expected: object) -> bool:

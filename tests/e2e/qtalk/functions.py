@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """A Python implementation of the `qtalk_interop` functions, plus three that report what they received.
 
-    functions.py CODEC DIALECT MANNER
+    python -m e2e.qtalk.functions CODEC DIALECT MANNER
 
 As a program, it serves them on its standard input and output.
 """
@@ -12,11 +11,11 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
-from carriers import of_this_process
-from manners import MANNERS
-from peer import Call, Function, RemoteError, talking
-from qmux import ClosedError
-from spelling import DIALECTS, Spelling
+from e2e.qtalk.carriers import of_this_process
+from e2e.qtalk.manners import MANNERS
+from e2e.qtalk.peer import Call, Function, RemoteError, talking
+from e2e.qtalk.qmux import ClosedError
+from e2e.qtalk.spelling import DIALECTS, Spelling
 
 
 async def error(_: Call, arguments: Any) -> None:

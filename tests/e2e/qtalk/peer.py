@@ -6,9 +6,9 @@ import tempfile
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from carriers import Carrier, listening
-from qmux import Channel, ClosedError, Session, ViolationError
-from spelling import Spelling
+from e2e.qtalk.carriers import Carrier, listening
+from e2e.qtalk.qmux import Channel, ClosedError, Session, ViolationError
+from e2e.qtalk.spelling import Spelling
 
 
 class RemoteError(Exception):

@@ -2,15 +2,29 @@
 
 import asyncio
 import contextlib
-import json
-import tempfile
-from collections.abc import AsyncIterator
+import functools
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any, ParamSpec
 
-from checks import PATIENCE
+from e2e.support.mesh import Mesh, Node
+from e2e.support.waiting import PATIENCE
+
+Arguments = ParamSpec("Arguments")
 
 PIPE = asyncio.subprocess.PIPE
+
+
+def synchronous(test: Callable[Arguments, Coroutine[Any, Any, None]]) -> Callable[Arguments, None]:
+    """Gives a test its own event loop."""
+
+    @functools.wraps(test)
+    def in_a_loop(*arguments: Arguments.args, **named: Arguments.kwargs) -> None:
+        asyncio.run(test(*arguments, **named))
+
+    return in_a_loop
 
 
 @dataclass(frozen=True)
@@ -60,30 +74,16 @@ async def said(process: asyncio.subprocess.Process, words: str) -> str:
     raise AssertionError(f"the program has ended without {words!r}: {before}")
 
 
-async def run(*command: str | Path, folder: str | Path | None = None, stdin: bytes = b"", patience: int = PATIENCE) -> Finished:
-    async with running(*command, folder=folder, errors=PIPE) as process, asyncio.timeout(patience):
+async def run(*command: str | Path, stdin: bytes = b"") -> Finished:
+    async with running(*command, errors=PIPE) as process, asyncio.timeout(PATIENCE):
         output, errors = await process.communicate(stdin)
         return Finished(await process.wait(), output, errors.decode(errors="replace"))
 
 
-@dataclass(frozen=True)
-class Node:
-    process: asyncio.subprocess.Process
-    folder: str
-    # The flag that makes a command use this node and no other.
-    flag: str
-    # The addresses of its qtalk ports, in the order of their flags.
-    ports: list[str]
-
-
-@contextlib.asynccontextmanager
-async def node(qmesh: str, command: str, *words: str | Path) -> AsyncIterator[Node]:
-    """A node on loopback, in a mesh of its own."""
-    with tempfile.TemporaryDirectory() as folder:
-        async with running(qmesh, command, "--listen", "127.0.0.1:0", "-o", "json", *words, folder=folder, errors=PIPE) as process:
-            assert process.stdout
-            async with asyncio.timeout(PATIENCE):
-                lines = [json.loads(await process.stdout.readline()) for _ in range(1 + words.count("--qtalk"))]
-            (addresses,) = (line["addresses"] for line in lines if "addresses" in line)
-            ports = [line["address"] for line in lines if line.get("protocol") == "qtalk"]
-            yield Node(process, folder, f"--node={addresses[0].removeprefix('quic://')}", ports)
+def start_dev(mesh: Mesh, *flags: str) -> tuple[Node, list[str]]:
+    """Starts `qmesh dev` on loopback. Returns it with the addresses of its qtalk ports, in the order of their flags."""
+    began = time.monotonic()
+    node = mesh.node("dev", "--listen", "127.0.0.1:0", "--no-mdns", "--no-console", *flags)
+    ports = [node.read()["address"] for _ in range(flags.count("--qtalk"))]
+    assert time.monotonic() - began < PATIENCE, "the node has started late"
+    return node, ports

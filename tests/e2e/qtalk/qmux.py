@@ -8,8 +8,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 
-from carriers import Carrier
-from manners import Manner
+from e2e.qtalk.carriers import Carrier
+from e2e.qtalk.manners import Manner
 
 PACKETS = range(9, (1 << 31) + 1)
 

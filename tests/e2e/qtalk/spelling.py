@@ -7,8 +7,9 @@ from dataclasses import dataclass
 from typing import Any
 
 import cbor2
-from manners import Manner
-from qmux import ViolationError
+
+from e2e.qtalk.manners import Manner
+from e2e.qtalk.qmux import ViolationError
 
 CODECS = ("json", "cbor")
 UINT8_ARRAY = 64

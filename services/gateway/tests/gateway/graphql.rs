@@ -1,4 +1,4 @@
-//! GraphQL through a gateway. `tests/e2e/gateway/graphql_clients.py` tests it with third-party clients.
+//! GraphQL through a gateway. `tests/e2e/gateway/test_graphql_clients.py` tests it with third-party clients.
 
 mod board;
 pub(crate) mod harness;

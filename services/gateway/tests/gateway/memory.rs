@@ -1,4 +1,4 @@
-//! The node's memory budget, as the gateway's callers see it. `tests/e2e/gateway/memory.py` measures real processes.
+//! The node's memory budget, as the gateway's callers see it. `tests/e2e/gateway/test_memory.py` measures real processes.
 
 use std::{
     future::pending,

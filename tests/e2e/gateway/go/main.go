@@ -3,7 +3,7 @@
 //	main ADDRESS CALLER [SERVER AUTHORITY CERTIFICATE KEY]
 //
 // CALLER is the name that the node has to give this program. With the further arguments, the program speaks TLS:
-// SERVER is a host name or the URI of a node, and the others are PEM files. tests/e2e/gateway/gopherpipe.py runs it.
+// SERVER is a host name or the URI of a node, and the others are PEM files. tests/e2e/gateway/test_gopherpipe.py runs it.
 package main
 
 import (

@@ -1,4 +1,4 @@
-//! Tests of the limits and rejections. tests/e2e/gateway/import_sources.py has the files of real servers.
+//! Tests of the limits and rejections. tests/e2e/gateway/test_import_sources.py has the files of real servers.
 
 use prost::Message as _;
 use prost_reflect::ServiceDescriptor;

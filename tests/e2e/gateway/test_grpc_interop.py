@@ -1,10 +1,7 @@
-#!/usr/bin/env python3
 """Runs the gRPC interop test cases that need no cloud, with grpcio calling through the gateway.
 
-    grpc_interop.py BUILT
-
-BUILT has the binary `qmesh-interop`, which serves `grpc.testing.TestService` on one node and has a gateway on another. The messages of the
-client are compiled by buf from the files of Debian's package grpc-proto; NODE_PATH names the packages of package.json.
+The binary `qmesh-interop` serves `grpc.testing.TestService` on one node and has a gateway on another. The messages of the
+client are compiled by buf from the files of Debian's package grpc-proto.
 
 grpcio does not report whether a message was compressed, so those cases go through a relay that reads the message flags.
 """
@@ -14,18 +11,21 @@ import contextlib
 import os
 import socket
 import subprocess
-import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any
 
 import grpc
 import hpack
+import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
-from grpc_stubs import Pipe, Stub, failure, tool
-from servers import PATIENCE, agree
+
+from e2e.gateway.grpc_stubs import Pipe, Stub, failure, tool
+from e2e.support.paths import BUILT
+from e2e.support.processes import Processes
+from e2e.support.waiting import PATIENCE
 
 PROTOS = "/usr/share/grpc-proto"
 LARGE_REQUEST, LARGE_RESPONSE = 271828, 314159
@@ -99,161 +99,176 @@ class Server:
             yield self.on(channel), relay
 
 
+@pytest.fixture(scope="module")
+def server() -> Iterator[Server]:
+    with Processes() as processes:
+        program = processes.start("interop", BUILT / "qmesh-interop", stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        assert program.stdin and program.stdout
+        address = program.stdout.readline().decode().strip()
+        assert address, "qmesh-interop has not started"
+        server = Server(address)
+        yield server
+        server.channel.close()
+        # The program exits when its standard input closes.
+        program.stdin.close()
+        assert program.wait(PATIENCE) == 0
+
+
 def zeros(size: int) -> dict[str, bytes]:
     return {"body": bytes(size)}
 
 
 def large(stub: Stub, compression: grpc.Compression | None = None, **fields: object) -> None:
     answer = stub.call("UnaryCall", {"response_size": LARGE_RESPONSE, "payload": zeros(LARGE_REQUEST), **fields}, compression=compression)
-    agree("the payload", answer.payload.body, bytes(LARGE_RESPONSE))
+    assert answer.payload.body == bytes(LARGE_RESPONSE), "the payload"
 
 
 def turn(request: int, response: int) -> dict[str, Any]:
     return {"response_parameters": [{"size": response}], "payload": zeros(request)}
 
 
-def empty_unary(server: Server) -> None:
-    agree("the answer", server.stub.call("EmptyCall", {}).SerializeToString(), b"")
+def test_empty_unary(server: Server) -> None:
+    assert server.stub.call("EmptyCall", {}).SerializeToString() == b"", "the answer"
 
 
-def large_unary(server: Server) -> None:
+def test_large_unary(server: Server) -> None:
     large(server.stub)
 
 
-def client_compressed_unary(server: Server) -> None:
+def test_client_compressed_unary(server: Server) -> None:
     with server.observed() as (stub, relay):
-        agree("the probe", failure(lambda: large(stub, expect_compressed=YES)).code(), grpc.StatusCode.INVALID_ARGUMENT)
+        assert failure(lambda: large(stub, expect_compressed=YES)).code() == grpc.StatusCode.INVALID_ARGUMENT, "the probe"
         large(stub, GZIP, expect_compressed=YES)
         large(stub, expect_compressed=NO)
-        agree("compressed requests", compressed(relay.sent), [False, True, False])
+        assert compressed(relay.sent) == [False, True, False], "compressed requests"
 
 
-def server_compressed_unary(server: Server) -> None:
+def test_server_compressed_unary(server: Server) -> None:
     with server.observed() as (stub, relay):
         large(stub, response_compressed=YES)
         large(stub, response_compressed=NO)
-        agree("compressed responses", compressed(relay.received), [True, False])
+        assert compressed(relay.received) == [True, False], "compressed responses"
 
 
-def client_streaming(server: Server) -> None:
+def test_client_streaming(server: Server) -> None:
     answer = server.stub.call("StreamingInputCall", ({"payload": zeros(size)} for size in REQUESTS))
-    agree("the sum", answer.aggregated_payload_size, 74922)
+    assert answer.aggregated_payload_size == 74922, "the sum"
 
 
-def client_compressed_streaming(server: Server) -> None:
+def test_client_compressed_streaming(server: Server) -> None:
     first = {"payload": zeros(27182), "expect_compressed": YES}
-    agree("the probe", failure(lambda: server.stub.call("StreamingInputCall", [first])).code(), grpc.StatusCode.INVALID_ARGUMENT)
+    assert failure(lambda: server.stub.call("StreamingInputCall", [first])).code() == grpc.StatusCode.INVALID_ARGUMENT, "the probe"
     # grpcio cannot disable compression for one message, but it skips compression when that would save nothing.
     second = {"payload": {"body": os.urandom(45904)}, "expect_compressed": NO}
     with server.observed() as (stub, relay):
-        agree("the sum", stub.call("StreamingInputCall", [first, second], compression=GZIP).aggregated_payload_size, 73086)
-        agree("compressed requests", compressed(relay.sent), [True, False])
+        assert stub.call("StreamingInputCall", [first, second], compression=GZIP).aggregated_payload_size == 73086, "the sum"
+        assert compressed(relay.sent) == [True, False], "compressed requests"
 
 
-def server_streaming(server: Server) -> None:
+def test_server_streaming(server: Server) -> None:
     answers = server.stub.call("StreamingOutputCall", {"response_parameters": [{"size": size} for size in RESPONSES]})
-    agree("the payloads", [answer.payload.body for answer in answers], [bytes(size) for size in RESPONSES])
+    assert [answer.payload.body for answer in answers] == [bytes(size) for size in RESPONSES], "the payloads"
 
 
-def server_compressed_streaming(server: Server) -> None:
+def test_server_compressed_streaming(server: Server) -> None:
     wishes = [{"size": 31415, "compressed": YES}, {"size": 92653, "compressed": NO}]
     with server.observed() as (stub, relay):
         for wished, sizes in ((wishes, [31415, 92653]), (wishes[::-1], [92653, 31415])):
             answers = stub.call("StreamingOutputCall", {"response_parameters": wished})
-            agree("the payloads", [answer.payload.body for answer in answers], [bytes(size) for size in sizes])
-        agree("compressed responses", compressed(relay.received), [True, False, False, True])
+            assert [answer.payload.body for answer in answers] == [bytes(size) for size in sizes], "the payloads"
+        assert compressed(relay.received) == [True, False, False, True], "compressed responses"
 
 
-def ping_pong(server: Server) -> None:
+def test_ping_pong(server: Server) -> None:
     with Pipe() as pipe:
         answers = server.stub.call("FullDuplexCall", pipe)
         for request, response in zip(REQUESTS, RESPONSES, strict=True):
             pipe.requests.put(turn(request, response))
-            agree("the payload", next(answers).payload.body, bytes(response))
-    agree("the end", (list(answers), answers.code()), ([], grpc.StatusCode.OK))
+            assert next(answers).payload.body == bytes(response), "the payload"
+    assert (list(answers), answers.code()) == ([], grpc.StatusCode.OK), "the end"
 
 
-def empty_stream(server: Server) -> None:
+def test_empty_stream(server: Server) -> None:
     answers = server.stub.call("FullDuplexCall", [])
-    agree("the end", (list(answers), answers.code()), ([], grpc.StatusCode.OK))
+    assert (list(answers), answers.code()) == ([], grpc.StatusCode.OK), "the end"
 
 
-def custom_metadata(server: Server) -> None:
+def test_custom_metadata(server: Server) -> None:
     unary = server.stub.begin("UnaryCall", {"response_size": LARGE_RESPONSE, "payload": zeros(LARGE_REQUEST)}, metadata=(INITIAL, TRAILING))
     duplex = server.stub.call("FullDuplexCall", [turn(LARGE_REQUEST, LARGE_RESPONSE)], metadata=(INITIAL, TRAILING))
-    agree("the payloads", [len(answer.payload.body) for answer in (unary.result(), *duplex)], [LARGE_RESPONSE] * 2)
+    assert [len(answer.payload.body) for answer in (unary.result(), *duplex)] == [LARGE_RESPONSE] * 2, "the payloads"
     for call in (unary, duplex):
-        agree("the header", dict(call.initial_metadata()).get(INITIAL[0]), INITIAL[1])
-        agree("the trailer", dict(call.trailing_metadata()).get(TRAILING[0]), TRAILING[1])
+        assert dict(call.initial_metadata()).get(INITIAL[0]) == INITIAL[1], "the header"
+        assert dict(call.trailing_metadata()).get(TRAILING[0]) == TRAILING[1], "the trailer"
 
 
-def status_code_and_message(server: Server) -> None:
+def test_status_code_and_message(server: Server) -> None:
     request = {"response_status": {"code": 2, "message": "test status message"}}
     for error in (failure(lambda: server.stub.call("UnaryCall", request)), failure(lambda: list(server.stub.call("FullDuplexCall", [request])))):
-        agree("the status", (error.code(), error.details()), (grpc.StatusCode.UNKNOWN, "test status message"))
+        assert (error.code(), error.details()) == (grpc.StatusCode.UNKNOWN, "test status message"), "the status"
 
 
-def special_status_message(server: Server) -> None:
+def test_special_status_message(server: Server) -> None:
     message = "\t\ntest with whitespace\r\nand Unicode BMP ☺ and non-BMP 😈\t\n"
     error = failure(lambda: server.stub.call("UnaryCall", {"response_status": {"code": 2, "message": message}}))
-    agree("the status", (error.code(), error.details()), (grpc.StatusCode.UNKNOWN, message))
+    assert (error.code(), error.details()) == (grpc.StatusCode.UNKNOWN, message), "the status"
 
 
-def unimplemented_method(server: Server) -> None:
+def test_unimplemented_method(server: Server) -> None:
     """A trait has every method in its file, so the handler returns this code. The gateway returns it for a method not in the file."""
-    agree("the code", failure(lambda: server.stub.call("UnimplementedCall", {})).code(), grpc.StatusCode.UNIMPLEMENTED)
+    assert failure(lambda: server.stub.call("UnimplementedCall", {})).code() == grpc.StatusCode.UNIMPLEMENTED, "the code"
     missing: Any = server.channel.unary_unary("/grpc.testing.TestService/NotInTheFile")
-    agree("the code", failure(lambda: missing(b"", timeout=PATIENCE)).code(), grpc.StatusCode.UNIMPLEMENTED)
+    assert failure(lambda: missing(b"", timeout=PATIENCE)).code() == grpc.StatusCode.UNIMPLEMENTED, "the code"
 
 
-def unimplemented_service(server: Server) -> None:
+def test_unimplemented_service(server: Server) -> None:
     stub = server.on(server.channel, "UnimplementedService")
-    agree("the code", failure(lambda: stub.call("UnimplementedCall", {})).code(), grpc.StatusCode.UNIMPLEMENTED)
+    assert failure(lambda: stub.call("UnimplementedCall", {})).code() == grpc.StatusCode.UNIMPLEMENTED, "the code"
 
 
-def cancel_after_begin(server: Server) -> None:
+def test_cancel_after_begin(server: Server) -> None:
     with Pipe() as pipe:
         call = server.stub.begin("StreamingInputCall", pipe)
         call.cancel()
-        agree("the code", call.code(), grpc.StatusCode.CANCELLED)
+        assert call.code() == grpc.StatusCode.CANCELLED, "the code"
 
 
-def cancel_after_first_response(server: Server) -> None:
+def test_cancel_after_first_response(server: Server) -> None:
     with Pipe() as pipe:
         answers = server.stub.call("FullDuplexCall", pipe)
         pipe.requests.put(turn(27182, 31415))
-        agree("the payload", next(answers).payload.body, bytes(31415))
+        assert next(answers).payload.body == bytes(31415), "the payload"
         answers.cancel()
-        agree("the code", failure(lambda: next(answers)).code(), grpc.StatusCode.CANCELLED)
+        assert failure(lambda: next(answers)).code() == grpc.StatusCode.CANCELLED, "the code"
 
 
-def timeout_on_sleeping_server(server: Server) -> None:
+def test_timeout_on_sleeping_server(server: Server) -> None:
     with Pipe() as pipe:
         answers = server.stub.call("FullDuplexCall", pipe, timeout=0.001)
         pipe.requests.put({"payload": zeros(27182)})
-        agree("the code", failure(lambda: next(answers)).code(), grpc.StatusCode.DEADLINE_EXCEEDED)
+        assert failure(lambda: next(answers)).code() == grpc.StatusCode.DEADLINE_EXCEEDED, "the code"
 
 
-def concurrent_large_unary(server: Server) -> None:
+def test_concurrent_large_unary(server: Server) -> None:
     request = {"response_size": LARGE_RESPONSE, "payload": zeros(LARGE_REQUEST)}
     calls = [server.stub.begin("UnaryCall", request) for _ in range(CONCURRENT_CALLS)]
     while calls:
-        agree("the payload", calls.pop().result().payload.body, bytes(LARGE_RESPONSE))
+        assert calls.pop().result().payload.body == bytes(LARGE_RESPONSE), "the payload"
 
 
-def rpc_soak(server: Server) -> None:
+def test_rpc_soak(server: Server) -> None:
     for _ in range(SOAK_CALLS):
         large(server.stub)
 
 
-def channel_soak(server: Server) -> None:
+def test_channel_soak(server: Server) -> None:
     for _ in range(SOAK_CALLS):
         # Without this option, channels to one address share a connection.
         with grpc.insecure_channel(server.address, options=[("grpc.use_local_subchannel_pool", 1)]) as channel:
             large(server.on(channel))
 
 
-def long_lived_channel(server: Server) -> None:
+def test_long_lived_channel(server: Server) -> None:
     """A shortened version, with one second between calls. The relay accepts only one connection."""
     with server.observed() as (stub, _):
         for _call in range(3):
@@ -270,59 +285,31 @@ def load_of(report: Any) -> tuple[float, float, dict[str, float], dict[str, floa
     return report.cpu_utilization, report.mem_utilization, dict(report.request_cost), dict(report.utilization)
 
 
-def orca_per_rpc(server: Server) -> None:
+def test_orca_per_rpc(server: Server) -> None:
     wish = {"cpu_utilization": 0.821, "memory_utilization": 0.5847, "request_cost": {"cost": 3456.32}, "utilization": {"util": 0.30499}}
     # grpcio does not expose this trailer.
     with server.observed() as (stub, relay):
         stub.call("UnaryCall", {"orca_per_query_report": wish})
         trailer = dict(hpack.Decoder().decode(b"".join(payloads(relay.received, HEADERS)), raw=True))[b"endpoint-load-metrics-bin"]
     report = message_factory.GetMessageClass(orca(server).methods[0].output_type).FromString(base64.b64decode(trailer + b"=="))
-    agree("the report", load_of(report), tuple(wish.values()))
+    assert load_of(report) == tuple(wish.values()), "the report"
 
 
-def orca_oob(server: Server) -> None:
+def test_orca_oob(server: Server) -> None:
     reports = Stub(server.channel, orca(server)).call("StreamCoreMetrics", {})
-    agree("the first report", load_of(next(reports)), (0, 0, {}, {}))
+    assert load_of(next(reports)) == (0, 0, {}, {}), "the first report"
     with Pipe() as pipe:
         answers = server.stub.call("FullDuplexCall", pipe)
         for cpu, memory, used in ((0.821, 0.5847, 0.30499), (0.29309, 0.2, 0.2039)):
             wish = {"cpu_utilization": cpu, "memory_utilization": memory, "utilization": {"util": used}}
             pipe.requests.put({"orca_oob_report": wish, "response_parameters": [{"size": 1}]})
             next(answers)
-            agree("the report", load_of(next(reports)), (cpu, memory, {}, {"util": used}))
+            assert load_of(next(reports)) == (cpu, memory, {}, {"util": used}), "the report"
     reports.cancel()
 
 
-def reflection(server: Server) -> None:
+def test_reflection(server: Server) -> None:
     """Not one of gRPC's cases. The file defines additional services that are not served."""
     database = ProtoReflectionDescriptorDatabase(server.channel)
-    agree("the services", [name for name in database.get_services() if name.startswith("grpc.testing.")], ["grpc.testing.TestService"])
+    assert [name for name in database.get_services() if name.startswith("grpc.testing.")] == ["grpc.testing.TestService"], "the services"
     large(Stub(server.channel, descriptor_pool.DescriptorPool(database).FindServiceByName("grpc.testing.TestService")))
-
-
-CASES: list[Callable[[Server], None]] = [
-    *(empty_unary, large_unary, client_compressed_unary, server_compressed_unary),
-    *(client_streaming, client_compressed_streaming, server_streaming, server_compressed_streaming, ping_pong, empty_stream),
-    *(custom_metadata, status_code_and_message, special_status_message, unimplemented_method, unimplemented_service),
-    *(cancel_after_begin, cancel_after_first_response, timeout_on_sleeping_server, concurrent_large_unary, rpc_soak, channel_soak),
-    *(long_lived_channel, orca_per_rpc, orca_oob),
-]
-
-
-def main() -> None:
-    # The program exits when its standard input closes.
-    with subprocess.Popen([f"{sys.argv[1]}/qmesh-interop"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
-        assert program.stdout
-        address = program.stdout.readline().strip()
-        if not address:
-            sys.exit("qmesh-interop has not started; its reason is above")
-        server = Server(address)
-        for case in (*CASES, reflection):
-            case(server)
-            print(f"ok {case.__name__}")
-        server.channel.close()
-    agree("the exit code of qmesh-interop", program.returncode, 0)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,26 +1,31 @@
-#!/usr/bin/env python3
 """Runs the shell commands of released manuals against today's programs.
 
-    released.py DIRECTORY_OF_QMESH COMMIT [PAGE...]
+RELEASE names the commit, by default the last one in released.toml. `-rP` lists the commands that have not run.
 
 The pages come from git, and run as in commands.py, with the release's sources as $REPOSITORY. A command in a `console` block must
 also print what the page shows. released.toml has what a page leaves to its reader, what cannot run here, and what may differ.
 """
 
+import os
 import re
 import shlex
 import subprocess
-import sys
 import tempfile
 import tomllib
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from commands import PAGES_AT_ONCE, PARTS, ROOT, run, steps
+import pytest
 
-TABLES = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
-PAGES = ("README.md", "docs/*.md", *(f"docs/{part}/*.md" for part in PARTS))
+from e2e.manual.commands import PARTS, follow, steps
+from e2e.support.paths import ROOT
+from e2e.support.processes import run
+
+pytestmark = pytest.mark.long
+
+TABLES = tomllib.loads(Path(__file__).with_name("released.toml").read_text())
+RELEASE = os.environ.get("RELEASE") or list(TABLES["assumed"])[-1]
+PAGE = re.compile(rf"README\.md|docs/(({'|'.join(PARTS)})/)?[^/]+\.md")
 FOR_CONTRIBUTORS = "docs/testing.md"
 TRANSCRIPT = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
 
@@ -74,22 +79,34 @@ class Page:
         return next((reason for reason, pattern in TABLES["obstacles"].items() if re.search(pattern, command)), None)
 
 
-def main() -> None:
-    built, commit = Path(sys.argv[1]).resolve(), sys.argv[2]
+def page_names() -> list[str]:
+    files = run("git", "ls-tree", "-r", "--name-only", RELEASE, cwd=ROOT).splitlines()
+    return [name for name in files if PAGE.fullmatch(name) and name != FOR_CONTRIBUTORS]
+
+
+@pytest.fixture(scope="module")
+def checkout() -> Iterator[Path]:
     with tempfile.TemporaryDirectory() as directory:
         checkout = Path(directory)
-        subprocess.run(["tar", "--extract"], input=subprocess.check_output(["git", "archive", commit], cwd=ROOT), cwd=checkout, check=True)
+        run("tar", "--extract", stdin=subprocess.check_output(["git", "archive", RELEASE], cwd=ROOT), cwd=checkout)
         # The pages find third-party clients there, and today's packages.
         (checkout / "target").symlink_to(ROOT / "target")
-        names = sys.argv[3:] or [str(path.relative_to(checkout)) for pattern in PAGES for path in sorted(checkout.glob(pattern))]
-        pages = [page for name in names if name != FOR_CONTRIBUTORS and (page := Page(commit, name, checkout)).documented]
-        with ThreadPoolExecutor(PAGES_AT_ONCE) as pool:
-            passed = list(pool.map(lambda page: run(f"{commit} {page.name}", page.recipe(), built, checkout), pages))
-    omitted = [f"{commit} {page.name}: not run, because it {reason}: {command.splitlines()[0]}" for page in pages for command, reason in page.omitted]
-    print(*omitted, f"{commit}: {sum(len(page.documented) for page in pages)} commands on {len(pages)} pages, {len(omitted)} not run", sep="\n")
-    if not pages or not all(passed):
-        sys.exit(f"{commit}: {passed.count(False)} of {len(pages)} pages have commands that fail")
+        yield checkout
 
 
-if __name__ == "__main__":
-    main()
+@pytest.fixture(scope="module")
+def pages(checkout: Path) -> dict[str, Page]:
+    return {name: Page(RELEASE, name, checkout) for name in page_names()}
+
+
+@pytest.mark.parametrize("name", page_names())
+def test_the_commands_succeed(checkout: Path, pages: dict[str, Page], name: str) -> None:
+    if pages[name].documented:
+        follow(f"{RELEASE} {name}", pages[name].recipe(), checkout)
+
+
+def test_the_manual_has_commands(pages: dict[str, Page]) -> None:
+    counts = [len(page.documented) for page in pages.values() if page.documented]
+    omitted = [f"{RELEASE} {page.name}: not run, because it {reason}: {command.splitlines()[0]}" for page in pages.values() for command, reason in page.omitted]
+    print(*omitted, f"{RELEASE}: {sum(counts)} commands on {len(counts)} pages, {len(omitted)} not run", sep="\n")
+    assert counts

@@ -1,7 +1,5 @@
 """Holds 10,000 idle connections at a gateway with default settings, and reaches the limits of `--limit`.
 
-    limits.py BUILT [CASE…]
-
 Each limit must be in the log, in `doctor` and in the metric, and the health path must answer meanwhile.
 The limits of services, of calls between nodes and of forwarders have Rust tests in virtual time.
 """
@@ -9,20 +7,21 @@ The limits of services, of calls between nodes and of forwarders have Rust tests
 import contextlib
 import json
 import re
-import resource
 import select
 import socket
-import subprocess
-import sys
-import time
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import grpc
-import memory_clients as clients
-from servers import PATIENCE, Servers, agree, free_port, servers, wait
+import pytest
+
+from e2e.gateway import memory_clients as clients
+from e2e.gateway.servers import GatewayMesh, listening
+from e2e.support.ports import free_port
+from e2e.support.waiting import PATIENCE, wait
+
+pytestmark = pytest.mark.usefixtures("many_files")
 
 IDLE_CONNECTIONS = 10_000
 HTTP2_STREAMS = 600
@@ -35,8 +34,8 @@ TICKS = ("/clock.Clock/Ticks", b'{"every_ms":60000}')
 class Node:
     """The node under test, and the connections that it holds."""
 
-    def __init__(self, here: Servers, held: contextlib.ExitStack) -> None:
-        self.here = here
+    def __init__(self, mesh: GatewayMesh, held: contextlib.ExitStack) -> None:
+        self.mesh = mesh
         self.held = held
         self.ports: dict[str, int] = {}
         self.log = Path()
@@ -46,11 +45,11 @@ class Node:
         prefixes = {"qtalk": "tcp://127.0.0.1:"}
         flags = [f"--{name}={prefixes.get(name, '')}{port}" for name, port in self.ports.items()]
         flags += ["--without-proof=anonymous", "--gateway-allow=*", "--call-timeout=1m"]
-        flags += [f"--data-dir={self.here.data_dir}", *(f"--limit={limit}" for limit in limits.split())]
-        self.log = Path(self.here.folder, f"{len(self.here.running)}-prlimit.log")
-        process = self.here.start("prlimit", f"--nofile={files}", f"{self.here.built}/qmesh", *words, *flags)
+        flags += [f"--data-dir={self.mesh.data_dir}", *(f"--limit={limit}" for limit in limits.split())]
+        process = self.mesh.start(f"node-{self.ports['gateway']}", "prlimit", f"--nofile={files}", self.mesh.qmesh, *words, *flags)
+        self.log = self.mesh.log_of(process)
         for name in self.ports.keys() - {"qight"}:
-            self.here.listening(process, self.ports[name])
+            listening(process, self.ports[name])
 
     def connect(self, port: str = "gateway") -> socket.socket:
         return self.held.enter_context(clients.connect(self.ports[port]))
@@ -69,15 +68,23 @@ class Node:
 
     def reaches(self, limit: str) -> None:
         wait(f"the metric of {limit}", lambda: self.metric(rf'limit_reached\S*qmesh_limit="{limit}"'))
-        agree("the health", clients.request(self.ports["gateway"], "GET", "/qmesh/health")[0], 200)
+        assert clients.request(self.ports["gateway"], "GET", "/qmesh/health")[0] == 200, "the health"
 
     def reports(self, *limits: str) -> None:
         for limit in limits:
             self.reaches(limit)
-        command = [f"{self.here.built}/qmesh", "doctor", "--data-dir", self.here.data_dir, "-o", "json"]
-        findings = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE).stdout
+        findings = self.mesh.attempt("doctor", "-o", "json", timeout=PATIENCE).stdout
         for text in (findings, self.log.read_text()):
-            agree(f"limits missing in {text}", [limit for limit in limits if f"{limit}=N" not in text], [])
+            assert [limit for limit in limits if f"{limit}=N" not in text] == [], f"limits missing in {text}"
+
+
+@pytest.fixture
+def node(mesh: GatewayMesh) -> Iterator[Node]:
+    with contextlib.ExitStack() as held:
+        yield Node(mesh, held)
+        # A drain would wait for the long polls.
+        for process in mesh.running:
+            process.kill()
 
 
 def status(connection: socket.socket) -> int:
@@ -90,55 +97,55 @@ def is_closed(connection: socket.socket) -> bool:
     return True
 
 
-def idle_connections(node: Node) -> None:
+def test_idle_connections(node: Node) -> None:
     node.start(*SERVE)
     for _ in range(IDLE_CONNECTIONS // 100):
         batch = [node.connect() for _ in range(100)]
         for connection in batch:
             connection.sendall(HEALTH)
-        agree("the statuses", set(map(status, batch)), {200})
-    agree("a call beside them", node.call(*SAY), 200)
-    agree("the open connections", node.metric("gateway_connections(?!_)"), IDLE_CONNECTIONS + 1)
-    agree("the limits reached", node.metric("limit_reached"), 0)
+        assert set(map(status, batch)) == {200}, "the statuses"
+    assert node.call(*SAY) == 200, "a call beside them"
+    assert node.metric("gateway_connections(?!_)") == IDLE_CONNECTIONS + 1, "the open connections"
+    assert node.metric("limit_reached") == 0, "the limits reached"
 
 
-def connections(node: Node) -> None:
+def test_connections(node: Node) -> None:
     node.start(*SERVE, limits="gateway.connections=4")
-    agree("calls that leave idle connections", [node.call(*SAY) for _ in range(6)], [200] * 6)
-    agree("streams", [node.call(*TICKS) for _ in range(6)], [200] * 4 + [503] * 2)
+    assert [node.call(*SAY) for _ in range(6)] == [200] * 6, "calls that leave idle connections"
+    assert [node.call(*TICKS) for _ in range(6)] == [200] * 4 + [503] * 2, "streams"
     node.reports("gateway.connections")
 
 
-def descriptors(node: Node) -> None:
+def test_descriptors(node: Node) -> None:
     node.start(*SERVE, files="160:160")
-    agree("calls that leave idle connections", {node.call(*SAY) for _ in range(200)}, {200})
-    agree("streams", [node.call(*TICKS) for _ in range(100)], [200] * 96 + [503] * 4)
-    agree("more clients than spare files", set(map(status, [node.send(*SAY) for _ in range(120)])), {503})
+    assert {node.call(*SAY) for _ in range(200)} == {200}, "calls that leave idle connections"
+    assert [node.call(*TICKS) for _ in range(100)] == [200] * 96 + [503] * 4, "streams"
+    assert set(map(status, [node.send(*SAY) for _ in range(120)])) == {503}, "more clients than spare files"
     node.reports("descriptors")
 
 
-def memory(node: Node) -> None:
+def test_memory(node: Node) -> None:
     node.start(*SERVE, limits="memory_mib=1")
-    agree("streams", {node.call(*TICKS) for _ in range(40)}, {200, 429})
+    assert {node.call(*TICKS) for _ in range(40)} == {200, 429}, "streams"
     node.reaches("memory_mib")
 
 
-def calls(node: Node) -> None:
+def test_calls(node: Node) -> None:
     limits = [f"gateway.{name}" for name in ("calls", "streams", "websockets", "session_calls", "bodies_mib")]
     node.start(*SERVE, limits=",".join(f"{limit}=1" for limit in limits))
     large = json.dumps({"text": "x" * (2 << 20)}).encode()
-    agree("a large call", clients.request(node.ports["gateway"], "POST", SAY[0], large)[0], 503)
-    agree("streams", [node.call(*TICKS) for _ in range(2)], [200, 503])
+    assert clients.request(node.ports["gateway"], "POST", SAY[0], large)[0] == 503, "a large call"
+    assert [node.call(*TICKS) for _ in range(2)] == [200, 503], "streams"
     browser = node.connect()
-    agree("sessions", [clients.open_browser(browser), clients.open_browser(node.connect())], [True, False])
+    assert [clients.open_browser(browser), clients.open_browser(node.connect())] == [True, False], "sessions"
     wait_a_minute = b"\x05\x01\x6bclock.Clock\x64wait\xf4\x00\xf6\xf6\xf6\xa0\xa1\x66millis\x19\xea\x60"
     browser.sendall(clients.websocket_frame(wait_a_minute, binary=True))
     wait("the browser's call", lambda: node.metric("gateway_calls_active"))
-    agree("another call", node.call(*SAY), 503)
+    assert node.call(*SAY) == 503, "another call"
     node.reports(*limits)
 
 
-def http2(node: Node) -> None:
+def test_http2(node: Node) -> None:
     node.start(*SERVE, limits=f"http2.waiting={HTTP2_STREAMS}")
     channel: Any = node.held.enter_context(grpc.insecure_channel(f"127.0.0.1:{node.ports['gateway']}"))
     watch = channel.unary_stream("/grpc.health.v1.Health/Watch")
@@ -154,57 +161,56 @@ def http2(node: Node) -> None:
     node.reports("http2.waiting")
     last.cancel()
     wait("a call", lambda: say.future(b"", timeout=PATIENCE).code() == grpc.StatusCode.OK)
-    agree("the other streams continue", all(stream.is_active() for stream in streams), True)
+    assert all(stream.is_active() for stream in streams), "the other streams continue"
 
 
-def qtalk(node: Node) -> None:
+def test_qtalk(node: Node) -> None:
     limits = ["gateway.connections", "gateway.requests_per_connection", "gateway.sessions_mib"]
     node.start(*SERVE, limits=" ".join(f"{limit}=1" for limit in limits), ports=("qtalk", "gopherpipe"))
     clients.qtalk_send(node.connect("qtalk"), clients.qtalk_call(b"clock.Clock.Wait", b"[60000]"))
     node.connect("gopherpipe").sendall(b"\x01" + (1 << 20).to_bytes(4) + bytes(1 << 20))
-    agree("a second session is closed", is_closed(node.connect("qtalk")), True)
+    assert is_closed(node.connect("qtalk")), "a second session is closed"
     node.reports(*limits)
 
 
-def messages(node: Node) -> None:
+def test_messages(node: Node) -> None:
     limits = "nats.connections=4 nats.calls=6 nats.calls_per_connection=2 qight.connections=1"
     node.start("mailbox", "serve", limits=limits, ports=("nats", "qight"))
     body = b'{"mailbox":"anonymous","wait_ms":60000}'
     polls = b"SUB reply 1\r\n" + b"PUB mailbox.Messages.Fetch reply %d\r\n%s\r\n" % (len(body), body) * 3
     for refusals in (1, 2):
         replies = clients.nats(node.connect("nats"), polls, replies=refusals)
-        agree(f"a refusal in {replies!r}", b"too many calls" in replies, True)
-    with contextlib.suppress(ConnectionError):
+        assert b"too many calls" in replies, f"a refusal in {replies!r}"
+    with pytest.raises(ConnectionError):
         clients.nats(node.connect("nats"), b"")
-        raise AssertionError("a third NATS client is served")
-    with contextlib.suppress(ConnectionError), clients.quic_streams(node.ports["qight"], "qight", b"", 2, 0):
-        raise AssertionError("a second Qight client is served")
+    with pytest.raises(ConnectionError), clients.quic_streams(node.ports["qight"], "qight", b"", 2, 0):
+        pytest.fail("a second Qight client is served")
     node.reports("nats.connections", "nats.calls", "nats.calls_per_connection", "qight.connections")
 
 
-def qight_commands(node: Node) -> None:
+def test_qight_commands(node: Node) -> None:
     node.start("mailbox", "serve", limits="qight.commands_per_connection=1", ports=("qight",))
     with clients.quic_streams(node.ports["qight"], "qight", b"HELLO", 1, 2) as read_last:
-        agree("the second command is refused", b"commands_per_connection=1" in read_last(), True)
+        assert b"commands_per_connection=1" in read_last(), "the second command is refused"
         node.reports("qight.commands_per_connection")
 
 
-def tunnel(node: Node) -> None:
+def test_tunnel(node: Node) -> None:
     server = node.held.enter_context(socket.create_server(("127.0.0.1", 0)))
     address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
-    node.here.node("qmesh", "expose", address, "--as", "sink")
+    node.mesh.spawn("expose", address, "--as", "sink")
     node.start("forward", "sink", limits="tcp.connections=1", ports=("port",))
     # The server never closes. The connections of a burst race for the only place.
     waiting = select.poll()
     for _ in range(2):
         waiting.register(node.connect("port"), select.POLLRDHUP)
-    agree("a further connection is closed", bool(waiting.poll(PATIENCE * 1000)), True)
+    assert bool(waiting.poll(PATIENCE * 1000)), "a further connection is closed"
     node.reports("tcp.connections")
 
 
-def channels(node: Node) -> None:
+def test_channels(node: Node) -> None:
     node.start(*SERVE, limits="session.channels=8")
-    front = Node(node.here, node.held)
+    front = Node(node.mesh, node.held)
     front.start("serve", "echo.Echo")
     wait("the other node's service", lambda: front.call("/clock.Clock/Now", b"{}") == 200)
     streams = [front.send(*TICKS) for _ in range(8)]
@@ -214,22 +220,21 @@ def channels(node: Node) -> None:
     node.reports("session.channels")
 
 
-def operators(node: Node) -> None:
+def test_operators(node: Node) -> None:
     limits = "metrics.connections=2 console.connections=3 console.requests=1"
     node.start(*SERVE, limits=limits, ports=("console",))
     for port, path in (("metrics", "/livez"), ("console", "/")):
         for _ in range(4):
             node.connect(port)
-        agree(f"{path} beside idle connections", clients.request(node.ports[port], "GET", path)[0], 200)
+        assert clients.request(node.ports[port], "GET", path)[0] == 200, f"{path} beside idle connections"
     for _ in range(2):
         node.connect("console").sendall(clients.http_head("/api/ask", "application/json", 1))
     node.reports("metrics.connections", "console.connections", "console.requests")
 
 
-def workers(node: Node) -> None:
+def test_workers(node: Node) -> None:
     flags = ["--default-name=app", "--workers-tcp", "--limit=host.workers=1,host.calls_per_worker=1"]
-    node.here.node("qmesh", "host", *flags)
-    node.log = Path(node.here.folder, "0-qmesh.log")
+    node.log = node.mesh.log_of(node.mesh.spawn("host", *flags))
     wait("the host's address", lambda: '"token"' in node.log.read_text())
     host = json.loads(next(line for line in node.log.read_text().splitlines() if '"token"' in line))
     node.ports["workers"] = int(host["tcp"].rsplit(":", 1)[1])
@@ -239,27 +244,5 @@ def workers(node: Node) -> None:
     frames += [b"\x97\x03%c\xa8a.Absent\xa1m\xc0\x80\x80" % number for number in (1, 3)]
     node.connect("workers").sendall(b"".join(len(frame).to_bytes(4) + frame for frame in frames))
     wait("the refusal of a call", lambda: "host.calls_per_worker=N" in node.log.read_text())
-    agree("a second worker is disconnected", is_closed(node.connect("workers")), True)
+    assert is_closed(node.connect("workers")), "a second worker is disconnected"
     wait("its refusal", lambda: "host.workers=N" in node.log.read_text())
-
-
-def run(case: Callable[[Node], None]) -> None:
-    started = time.monotonic()
-    with servers() as here, contextlib.ExitStack() as held:
-        case(Node(here, held))
-        # A drain would wait for the long polls.
-        for process in here.running:
-            process.kill()
-    print(f"{case.__name__}: {time.monotonic() - started:.1f} s", flush=True)
-
-
-def main() -> None:
-    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    cases = [idle_connections, connections, descriptors, memory, calls, http2]
-    cases += [qtalk, messages, qight_commands, tunnel, channels, operators, workers]
-    with ThreadPoolExecutor(len(cases)) as threads:
-        list(threads.map(run, (case for case in cases if case.__name__ in sys.argv[2:] or not sys.argv[2:])))
-
-
-if __name__ == "__main__":
-    main()

@@ -1,14 +1,12 @@
 """Tests how `qmesh import` learns a server's services: by reflection, from `.proto` files and from descriptor sets.
 
-Usage: import_sources.py BUILT [TEST…]. NODE_PATH must contain the packages of package.json. All methods return their request.
+All methods return their request.
 """
 
 import contextlib
 import json
 import os
 import signal
-import subprocess
-import sys
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -17,12 +15,16 @@ from pathlib import Path
 from typing import Any
 
 import grpc
+import pytest
 from google.protobuf import descriptor_pb2, descriptor_pool
 from grpc_reflection.v1alpha import reflection, reflection_pb2
-from import_grpc import qmesh, refused, says
-from servers import PATIENCE, Server, Servers, agree, free_port, servers, wait, wait_for_service
 
-BUF = os.path.join(os.environ["NODE_PATH"], ".bin", "buf")
+from e2e.gateway.commands import qmesh, refused
+from e2e.gateway.grpc_stubs import tool
+from e2e.gateway.servers import HERE, GatewayMesh, Server, run, wait_for_service
+from e2e.support.ports import free_port
+from e2e.support.waiting import PATIENCE, wait
+
 TYPE = "type.googleapis.com/"
 
 PROTOS = {
@@ -69,20 +71,23 @@ class Echo(grpc.GenericRpcHandler):
         return grpc.unary_unary_rpc_method_handler(lambda request, _: request) if is_echo else None
 
 
-def write(mesh: Servers, folder: str, files: dict[str, str]) -> None:
+def write(mesh: GatewayMesh, folder: str, files: dict[str, str]) -> None:
     for name, text in files.items():
         path = Path(mesh.folder, folder, name)
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
 
 
-def buf(mesh: Servers, *words: str) -> str:
-    done = subprocess.run([BUF, *words], cwd=mesh.folder, capture_output=True, text=True, timeout=PATIENCE, check=False)
-    agree(f"buf {words}: {done.stdout}{done.stderr}", done.returncode, 0)
-    return done.stdout
+@pytest.fixture(autouse=True)
+def protos(mesh: GatewayMesh) -> None:
+    write(mesh, "protos", PROTOS)
 
 
-def compiled(mesh: Servers, folder: str = "protos") -> list[Any]:
+def buf(mesh: GatewayMesh, *words: str) -> str:
+    return run(tool("buf"), *words, cwd=mesh.folder)
+
+
+def compiled(mesh: GatewayMesh, folder: str = "protos") -> list[Any]:
     """Compiles a folder into the descriptor set FOLDER.binpb, and returns its files."""
     buf(mesh, "build", folder, "-o", f"{folder}.binpb")
     return list(descriptor_pb2.FileDescriptorSet.FromString(Path(mesh.folder, f"{folder}.binpb").read_bytes()).file)
@@ -143,58 +148,58 @@ def post(gateway: Server, path: str, body: object) -> Any:
 def echoes(gateway: Server, service: str, value: dict[str, Any]) -> None:
     wait_for_service(gateway, service)
     answer = post(gateway, f"{service}/Echo", value)
-    agree(service, {key: answer.get(key) for key in value}, value)
+    assert {key: answer.get(key) for key in value} == value, service
 
 
-def reflects(mesh: Servers, gateway: Server, service: str, value: dict[str, Any]) -> None:
+def reflects(mesh: GatewayMesh, gateway: Server, service: str, value: dict[str, Any]) -> None:
     """`buf curl` validates the descriptors in the gateway's reflection, and calls the service with them."""
     answer = buf(mesh, "curl", "--http2-prior-knowledge", "--protocol", "grpc", "--data", json.dumps(value), f"{gateway.url}/{service}/Echo")
-    agree(f"{service} by reflection", json.loads(answer), value)
+    assert json.loads(answer) == value, f"{service} by reflection"
 
 
-def offered(mesh: Servers) -> dict[str, list[str]]:
+def offered(mesh: GatewayMesh) -> dict[str, list[str]]:
     return {each["name"]: each["nodes"] for each in json.loads(qmesh(mesh, "services", "-o", "json").stdout)}
 
 
-def exported(mesh: Servers, *services: str) -> dict[str, str]:
+def exported(mesh: GatewayMesh, *services: str) -> dict[str, str]:
     done = qmesh(mesh, "contract", "show", *services, "--as", "proto", "--out-dir", "out")
-    agree(f"the export: {done.stderr}", done.returncode, 0)
+    assert done.returncode == 0, f"the export: {done.stderr}"
     buf(mesh, "build", "out")
     return {path.name: path.read_text() for path in Path(mesh.folder, "out").rglob("*.proto")}
 
 
-def all_services_by_reflection(mesh: Servers) -> None:
+def test_all_services_by_reflection(mesh: GatewayMesh) -> None:
     gateway, names = mesh.gateway(), ["audit.Audit", "shop.v1.Cart", "shop.v1.Catalog"]
     with grpc_server(compiled(mesh), *names) as url:
         refused(mesh, "choose one of audit.Audit, shop.v1.Cart", url, "--as", "one.Name")
         refused(mesh, "no file defines the type extra.Raport", url, "--any-type", "extra.Raport")
-        mesh.node("qmesh", "import", url)
+        mesh.spawn("import", url)
         for name in names:
             wait_for_service(gateway, name)
         node = f"import-127.0.0.1-{url.rpartition(':')[2]}"
-        agree("the services", offered(mesh), {name: [node] for name in names})
+        assert offered(mesh) == {name: [node] for name in names}, "the services"
         echoes(gateway, "shop.v1.Cart", {"name": "tea", "price": {"cents": 5}})
         shop = exported(mesh)["shop.proto"]
         for part in ("service Cart", "service Catalog", 'option go_package = "example.com/shop";'):
-            says("the exported file", shop, part)
+            assert part in shop, "the exported file"
 
 
-def any_payloads_and_missing_options(mesh: Servers) -> None:
+def test_any_payloads_and_missing_options(mesh: GatewayMesh) -> None:
     gateway, files = mesh.gateway(), compiled(mesh)
     with grpc_server(files, "audit.Audit", "shop.v1.Cart", hidden="options.proto") as url:
-        mesh.node("qmesh", "import", f"{url}/shop.v1.Cart", "--any-type", "extra.Report")
+        mesh.spawn("import", f"{url}/shop.v1.Cart", "--any-type", "extra.Report")
         report = {"@type": f"{TYPE}extra.Report", "pages": 2}
         for extra in ({"@type": f"{TYPE}audit.Entry", "who": "ann"}, report):
             echoes(gateway, "shop.v1.Cart", {"extra": extra})
             called = qmesh(mesh, "call", "shop.v1.Cart/Echo", json.dumps({"request": {"extra": extra}}), "-o", "json")
-            agree(f"qmesh call: {called.stderr}", json.loads(called.stdout)["extra"], extra)
+            assert json.loads(called.stdout)["extra"] == extra, f"qmesh call: {called.stderr}"
         reflects(mesh, gateway, "shop.v1.Cart", {"extra": report})
-        agree("the services", list(offered(mesh)), ["shop.v1.Cart"])
+        assert list(offered(mesh)) == ["shop.v1.Cart"], "the services"
     with grpc_server(files, "shop.v1.Cart", hidden="common/money.proto") as url:
         refused(mesh, "no file defines the type common.Money; these imports were not found: common/money.proto", url)
 
 
-def from_files(mesh: Servers) -> None:
+def test_from_files(mesh: GatewayMesh) -> None:
     gateway = mesh.gateway()
     compiled(mesh)
     os.remove(f"{mesh.folder}/protos/options.proto")
@@ -217,8 +222,8 @@ def from_files(mesh: Servers) -> None:
         ]:
             refused(mesh, part, *words)
         files = ["-I", "protos", "--proto", "shop.proto", "--proto", "protos/report.proto", "--proto", "more/web.proto"]
-        mesh.node("qmesh", "import", url, *files, "--read-only", "shop.v1.Catalog/Echo")
-        mesh.node("qmesh", "import", url, "--descriptor-set", "protos.binpb", "--service", "audit.Audit", "--service", "diary.v1.Diary")
+        mesh.spawn("import", url, *files, "--read-only", "shop.v1.Catalog/Echo")
+        mesh.spawn("import", url, "--descriptor-set", "protos.binpb", "--service", "audit.Audit", "--service", "diary.v1.Diary")
         echoes(gateway, "shop.v1.Cart", {"name": "tea", "extra": {"@type": f"{TYPE}extra.Report", "pages": 2}})
         echoes(gateway, "shop.v1.Catalog", {"price": {"cents": 5}})
         echoes(gateway, "web.Pages", {"id": "7"})
@@ -227,14 +232,14 @@ def from_files(mesh: Servers) -> None:
         described = json.loads(qmesh(mesh, "contract", "show", "-o", "json").stdout)
         # A `get` stays exclusive, so that older gateways keep its mutation.
         reading = {each["service"]: each["methods"][0]["exclusive"] for each in described if each["methods"][0]["idempotent"]}
-        agree("the services that only read", reading, {"shop.v1.Catalog": False, "web.Pages": True})
+        assert reading == {"shop.v1.Catalog": False, "web.Pages": True}, "the services that only read"
 
 
-def editions(mesh: Servers) -> None:
+def test_editions(mesh: GatewayMesh) -> None:
     gateway, names = mesh.gateway(), ["open.Open", "closed.Closed", "user.User"]
     with grpc_server(compiled(mesh), *names, "odd.Odd") as url:
         refused(mesh, "the field odd.Note.next has message_encoding = DELIMITED", f"{url}/odd.Odd")
-        mesh.node("qmesh", "import", url, *(f"--service={name}" for name in names))
+        mesh.spawn("import", url, *(f"--service={name}" for name in names))
         values: list[dict[str, Any]] = [
             {"explicit": 0, "implicit": 1, "packed": [1, 2], "expanded": [3, 4], "counts": {"a": 1}, "text": ""},
             {"id": 1, "packed": [1, 2], "part": {"n": 5}, "size": "SMALL"},
@@ -251,19 +256,19 @@ def editions(mesh: Servers) -> None:
                 [(it.name, it.type, it.has_presence, it.is_packed, it.is_required, it.default_value) for it in pool.FindMessageTypeByName(message).fields]
                 for pool in (rewritten, original)
             )
-            agree(message, found, expected)
+            assert found == expected, message
 
 
-def node_reflection(mesh: Servers) -> None:
+def test_node_reflection(mesh: GatewayMesh) -> None:
     gateway, port = mesh.gateway(), free_port()
-    mesh.start("node", os.path.join(os.path.dirname(os.path.abspath(__file__)), "import_node_server.cjs"), str(port))
-    mesh.node("qmesh", "import", f"grpc://127.0.0.1:{port}/diary.v1.Diary")
+    mesh.start("server", "node", HERE / "import_node_server.cjs", str(port))
+    mesh.spawn("import", f"grpc://127.0.0.1:{port}/diary.v1.Diary")
     day = {"start": "2026-01-02T03:04:05Z", "spent": {"tea": {"cents": 5}}}
     echoes(gateway, "diary.v1.Diary", day)
     reflects(mesh, gateway, "diary.v1.Diary", day)
 
 
-def files_of_the_same_name(mesh: Servers) -> None:
+def test_files_of_the_same_name(mesh: GatewayMesh) -> None:
     gateway = mesh.gateway()
     with contextlib.ExitStack() as stack:
         for name, money in [("east", "common/money.proto"), ("west", "money.proto")]:
@@ -271,21 +276,21 @@ def files_of_the_same_name(mesh: Servers) -> None:
                 message Order {{ common.Money {name} = 1; }} service Orders {{ rpc Echo(Order) returns (Order); }}"""
             write(mesh, name, {"service.proto": text, money: PROTOS["common/money.proto"]})
             url = stack.enter_context(grpc_server(compiled(mesh, name), f"{name}.Orders"))
-            mesh.node("qmesh", "import", f"{url}/{name}.Orders")
+            mesh.spawn("import", f"{url}/{name}.Orders")
             wait_for_service(gateway, f"{name}.Orders")
         for name in ("east", "west"):
             reflects(mesh, gateway, f"{name}.Orders", {name: {"cents": 5}})
         # Another message of the same name is not mistaken for the first.
         text = 'syntax = "proto3"; package common; message Money { string code = 1; } service Zone { rpc Echo(Money) returns (Money); }'
         write(mesh, "zone", {"zone.proto": text})
-        mesh.node("qmesh", "import", stack.enter_context(grpc_server(compiled(mesh, "zone"), "common.Zone")), "--as", "zone.Zone")
+        mesh.spawn("import", stack.enter_context(grpc_server(compiled(mesh, "zone"), "common.Zone")), "--as", "zone.Zone")
         echoes(gateway, "zone.Zone", {"code": "EUR"})
         listed = buf(mesh, "curl", "--http2-prior-knowledge", "--list-services", gateway.url).split()
-        agree("the services in reflection", [name for name in listed if not name.startswith("grpc.")], ["east.Orders", "west.Orders"])
-        says("the log", Path(mesh.folder, "0-qmesh.log").read_text(), "a different message named common.Money")
+        assert [name for name in listed if not name.startswith("grpc.")] == ["east.Orders", "west.Orders"], "the services in reflection"
+        assert "a different message named common.Money" in mesh.log_of(gateway.process).read_text(), "the log"
 
 
-def an_outdated_import(mesh: Servers) -> None:
+def test_an_outdated_import(mesh: GatewayMesh) -> None:
     def findings(instances: int) -> list[str]:
         wait("the imports", lambda: len(offered(mesh).get("diary.v1.Diary", [])) == instances)
         report = json.loads(qmesh(mesh, "doctor", "-o", "json").stdout)
@@ -294,25 +299,25 @@ def an_outdated_import(mesh: Servers) -> None:
     gateway = mesh.gateway()
     write(mesh, "old", {**PROTOS, "common/money.proto": PROTOS["common/money.proto"].replace("int32 cents = 1;", "")})
     with grpc_server(compiled(mesh), "diary.v1.Diary") as url:
-        mesh.node("qmesh", "import", url, "--name", "reflected")
-        mesh.node("qmesh", "import", url, "--name", "compiled", "--proto", "protos/diary.proto", "-I", "protos")
-        agree("one schema from two sources", findings(2), [])
+        mesh.spawn("import", url, "--name", "reflected")
+        mesh.spawn("import", url, "--name", "compiled", "--proto", "protos/diary.proto", "-I", "protos")
+        assert findings(2) == [], "one schema from two sources"
         wait_for_service(gateway, "diary.v1.Diary")
         day = {"spent": {"tea": {"cents": 3}}}
-        agree("the current schema", post(gateway, "diary.v1.Diary/Echo", day)["spent"], day["spent"])
-        mesh.node("qmesh", "import", url, "--name", "outdated", "--proto", "old/diary.proto", "-I", "old")
+        assert post(gateway, "diary.v1.Diary/Echo", day)["spent"] == day["spent"], "the current schema"
+        mesh.spawn("import", url, "--name", "outdated", "--proto", "old/diary.proto", "-I", "old")
         wait("the outdated schema", lambda: post(gateway, "diary.v1.Diary/Echo", {"spent": {"tea": {}}})["spent"] == {"tea": {}})
-        says("the finding", "".join(findings(3)), "another schema on compiled, reflected than on outdated, which started last")
+        assert "another schema on compiled, reflected than on outdated, which started last" in "".join(findings(3)), "the finding"
 
 
-def an_upgraded_server(mesh: Servers) -> None:
+def test_an_upgraded_server(mesh: GatewayMesh) -> None:
     gateway, port, item = mesh.gateway(), free_port(), {"price": {"cents": 5, "rehearsal": True}}
     money = PROTOS["common/money.proto"].replace("cents = 1;", "cents = 1; bool rehearsal = 2;")
     shop = PROTOS["shop.proto"].replace("service Cart {", "service Cart { rpc Add(Item) returns (Item);")
     write(mesh, "new", {**PROTOS, "common/money.proto": money, "shop.proto": shop})
     with grpc_server(compiled(mesh), "shop.v1.Cart", port=port) as url:
-        mesh.node("qmesh", "import", url)
-        mesh.node("qmesh", "import", f"{url}/shop.v1.Cart", "--as", "pinned.Cart", "--descriptor-set", "protos.binpb")
+        mesh.spawn("import", url)
+        mesh.spawn("import", f"{url}/shop.v1.Cart", "--as", "pinned.Cart", "--descriptor-set", "protos.binpb")
         for name in ("shop.v1.Cart", "pinned.Cart"):
             echoes(gateway, name, {"price": {"cents": 5}})
     wait("the withdrawal", lambda: not offered(mesh).get("shop.v1.Cart"))
@@ -320,59 +325,39 @@ def an_upgraded_server(mesh: Servers) -> None:
         wait_for_service(gateway, "shop.v1.Cart")
         wait("the new field", lambda: post(gateway, "shop.v1.Cart/Echo", item)["price"] == item["price"])
         called = qmesh(mesh, "call", "shop.v1.Cart/Echo", json.dumps({"request": item}), "-o", "json")
-        agree(f"qmesh call: {called.stderr}", json.loads(called.stdout)["price"], item["price"])
+        assert json.loads(called.stdout)["price"] == item["price"], f"qmesh call: {called.stderr}"
         wait("a finding for the files", lambda: "lack the server's field common.Money.rehearsal" in qmesh(mesh, "doctor", "-o", "json").stdout)
-        says("a finding for the method", qmesh(mesh, "doctor", "-o", "json").stdout, "methods have changed")
+        assert "methods have changed" in qmesh(mesh, "doctor", "-o", "json").stdout, "a finding for the method"
 
 
-def any_payloads_that_only_reflection_knows(mesh: Servers) -> None:
+def test_any_payloads_that_only_reflection_knows(mesh: GatewayMesh) -> None:
     gateway = mesh.gateway()
     with grpc_server(compiled(mesh), "shop.v1.Cart") as url:
-        mesh.node("qmesh", "import", url)
+        mesh.spawn("import", url)
         echoes(gateway, "shop.v1.Cart", {"extra": {"@type": f"{TYPE}extra.Absent", "@value": "CAI="}})
         encoded, report = {"@type": f"{TYPE}extra.Report", "@value": "CAI="}, {"@type": f"{TYPE}extra.Report", "pages": 2}
         wait("its fields", lambda: post(gateway, "shop.v1.Cart/Echo", {"extra": encoded})["extra"] == report)
         echoes(gateway, "shop.v1.Cart", {"extra": report})
         called = qmesh(mesh, "call", "shop.v1.Cart/Echo", json.dumps({"request": {"extra": {"@type": f"{TYPE}audit.Entry", "@value": "CgFh"}}}), "-o", "json")
-        agree("the first response", json.loads(called.stdout)["extra"], {"@type": f"{TYPE}audit.Entry", "who": "a"})
+        assert json.loads(called.stdout)["extra"] == {"@type": f"{TYPE}audit.Entry", "who": "a"}, "the first response"
 
 
-def a_server_that_starts_late(mesh: Servers) -> None:
+def test_a_server_that_starts_late(mesh: GatewayMesh) -> None:
     port, files = free_port(), compiled(mesh)
     url = f"grpc://127.0.0.1:{port}"
-    _, misspelled, impatient = (
-        mesh.node("qmesh", "import", f"{url}/{service}", "--name", name)
+    patient, misspelled, impatient = (
+        mesh.spawn("import", f"{url}/{service}", "--name", name)
         for name, service in [("patient", "audit.Audit"), ("misspelled", "audit.Audi"), ("impatient", "audit.Audit")]
     )
     wait("the nodes wait", lambda: all("is warming up" in qmesh(mesh, "health", "--node", name).stderr for name in ("patient", "impatient")))
-    agree("liveness", qmesh(mesh, "health", "--live", "--node", "patient").returncode, 0)
-    says("the log", Path(mesh.folder, "0-qmesh.log").read_text(), "waiting for the server")
-    agree("the services", offered(mesh), {"qmesh.Import": []})
+    assert qmesh(mesh, "health", "--live", "--node", "patient").returncode == 0, "liveness"
+    assert "waiting for the server" in mesh.log_of(patient).read_text(), "the log"
+    assert offered(mesh) == {"qmesh.Import": []}, "the services"
     impatient.send_signal(signal.SIGINT)
-    agree("Ctrl-C while waiting", impatient.wait(PATIENCE), 0)
+    assert impatient.wait(PATIENCE) == 0, "Ctrl-C while waiting"
     with grpc_server(files, "audit.Audit", port=port):
         wait("readiness", lambda: qmesh(mesh, "health", "--node", "patient").returncode == 0)
         echoes(mesh.gateway(), "audit.Audit", {"who": "ann"})
-        agree("a misspelled service", misspelled.wait(PATIENCE), 1)
-        says("its log", Path(mesh.folder, "1-qmesh.log").read_text(), "it has audit.Audit")
-        agree("the services", offered(mesh), {"audit.Audit": ["patient"]})
-
-
-if __name__ == "__main__":
-    for test in (
-        all_services_by_reflection,
-        any_payloads_and_missing_options,
-        from_files,
-        editions,
-        node_reflection,
-        files_of_the_same_name,
-        an_outdated_import,
-        an_upgraded_server,
-        any_payloads_that_only_reflection_knows,
-        a_server_that_starts_late,
-    ):
-        if test.__name__ in (sys.argv[2:] or [test.__name__]):
-            with servers() as running:
-                write(running, "protos", PROTOS)
-                test(running)
-            print(f"import_sources: {test.__name__}: ok")
+        assert misspelled.wait(PATIENCE) == 1, "a misspelled service"
+        assert "it has audit.Audit" in mesh.log_of(misspelled).read_text(), "its log"
+        assert offered(mesh) == {"audit.Audit": ["patient"]}, "the services"

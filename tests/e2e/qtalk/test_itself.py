@@ -1,21 +1,19 @@
-#!/usr/bin/env python3
-"""Tests the Python peer: it writes the bytes observed from real peers, detects each violation, and passes against itself.
-
-    itself.py
-"""
+"""Tests the Python peer: it writes the bytes observed from real peers, detects each violation, and passes against itself."""
 
 import asyncio
-import sys
-from pathlib import Path
 
-from carriers import dial, of_child
-from checks import PATIENCE, agree, check_all
-from functions import interop, wrap
-from manners import GO, JAVASCRIPT, NARROW, PLAIN, Manner
-from peer import serving, talking
-from processes import running
-from qmux import Kind, Message, ViolationError, take_message
-from spelling import SELECTOR, SHORT, Spelling
+import pytest
+
+from e2e.qtalk.carriers import dial, of_child
+from e2e.qtalk.checks import check_all
+from e2e.qtalk.functions import interop, wrap
+from e2e.qtalk.manners import GO, JAVASCRIPT, NARROW, PLAIN, Manner
+from e2e.qtalk.peer import serving, talking
+from e2e.qtalk.processes import running, synchronous
+from e2e.qtalk.qmux import Kind, Message, ViolationError, take_message
+from e2e.qtalk.spelling import SELECTOR, SHORT, Spelling
+from e2e.support.processes import python
+from e2e.support.waiting import PATIENCE
 
 MESSAGES = {
     "64 0000000a 00000400 80000000": Message(Kind.OPEN, (10, 1024, 1 << 31)),
@@ -86,61 +84,64 @@ class Script:
         return " ".join(kinds)
 
 
-def writes_the_bytes_of_real_peers() -> None:
-    for text, message in MESSAGES.items():
-        agree(bytes(message), bytes.fromhex(text))
-        agree(take_message(bytearray.fromhex(text), 5), message)
-        agree(take_message(bytearray.fromhex(text)[:-1], 5), None)
+@pytest.mark.parametrize(("text", "message"), MESSAGES.items())
+def test_it_writes_the_messages_of_real_peers(text: str, message: Message) -> None:
+    assert bytes(message) == bytes.fromhex(text)
+    assert take_message(bytearray.fromhex(text), 5) == message
+    assert take_message(bytearray.fromhex(text)[:-1], 5) is None
+
+
+def test_it_writes_the_frames_of_real_peers() -> None:
     for spelling, (call, response) in HEADERS.items():
-        agree(spelling.encode(spelling.call_header("svc.Upper")), call)
-        agree(spelling.encode(spelling.response_header(None, False)), response)
-    agree(Spelling("cbor", SELECTOR, JAVASCRIPT).encode([b"\x01\x02", 1 << 40]), bytes.fromhex("82 d840420102 fb4270000000000000"))
+        assert spelling.encode(spelling.call_header("svc.Upper")) == call
+        assert spelling.encode(spelling.response_header(None, False)) == response
+    assert Spelling("cbor", SELECTOR, JAVASCRIPT).encode([b"\x01\x02", 1 << 40]) == bytes.fromhex("82 d840420102 fb4270000000000000")
 
 
-async def notices_each_violation() -> None:
-    for manner, messages, complaint in VIOLATIONS:
-        try:
-            async with talking(Script(messages), Spelling("cbor", SELECTOR, manner)) as peer:
-                await peer.session.ended.wait()
-        except ViolationError as violation:
-            assert complaint in str(violation), f"{violation}, and not: {complaint}"
-        else:
-            raise AssertionError(f"not noticed: {complaint}")
+@synchronous
+async def test_it_notices_each_violation() -> None:
+    async with asyncio.timeout(PATIENCE):
+        for manner, messages, complaint in VIOLATIONS:
+            with pytest.raises(ViolationError) as raised:
+                async with talking(Script(messages), Spelling("cbor", SELECTOR, manner)) as peer:
+                    await peer.session.ended.wait()
+            assert complaint in str(raised.value)
 
 
-async def shows_the_quirks() -> None:
-    call = [OPEN, "68 00000000 00000009 00000005 a161536178", "68 00000000 00000005 00000001 f6"]
-    for manner, early_answers, kinds in (
+@pytest.mark.parametrize(
+    ("manner", "early_answers", "kinds"),
+    [
         (PLAIN, [], "CONFIRM DATA DATA EOF CLOSE"),
         (PLAIN, [1], "DATA DATA EOF CONFIRM CLOSE"),
         (GO, [], "CONFIRM DATA DATA CLOSE DATA"),
         (JAVASCRIPT, [], "CONFIRM DATA DATA DATA DATA EOF CLOSE"),
-    ):
-        script = Script(call)
-        async with talking(script, Spelling("cbor", SHORT, manner), {"x": wrap}) as peer:
-            peer.early_answers += early_answers
-            agree(await script.kinds_sent(len(kinds.split())), kinds)
+    ],
+)
+@synchronous
+async def test_it_shows_the_quirks(manner: Manner, early_answers: list[object], kinds: str) -> None:
+    script = Script([OPEN, "68 00000000 00000009 00000005 a161536178", "68 00000000 00000005 00000001 f6"])
+    async with asyncio.timeout(PATIENCE), talking(script, Spelling("cbor", SHORT, manner), {"x": wrap}) as peer:
+        peer.early_answers += early_answers
+        assert await script.kinds_sent(len(kinds.split())) == kinds
 
 
-async def passes_against_itself() -> None:
-    # Go's manner is omitted, since this peer cannot talk to a peer with that manner.
-    spellings = [Spelling("json", SELECTOR, PLAIN), Spelling("cbor", SELECTOR, JAVASCRIPT), Spelling("cbor", SHORT, NARROW)]
-    for scheme, spelling in zip(("tcp", "ws", "unix"), spellings, strict=True):
-        async with serving(scheme, spelling, interop(spelling.dialect.callback_suffix)) as address:
-            await check_all(await dial(address), spelling)
-    async with running(sys.executable, "-B", Path(__file__).with_name("functions.py"), "json", "short", "plain") as child:
+# Go's manner is omitted, since this peer cannot talk to a peer with that manner.
+@pytest.mark.parametrize(
+    ("scheme", "spelling"),
+    [
+        ("tcp", Spelling("json", SELECTOR, PLAIN)),
+        ("ws", Spelling("cbor", SELECTOR, JAVASCRIPT)),
+        ("unix", Spelling("cbor", SHORT, NARROW)),
+    ],
+)
+@synchronous
+async def test_it_passes_against_itself(scheme: str, spelling: Spelling) -> None:
+    async with serving(scheme, spelling, interop(spelling.dialect.callback_suffix)) as address:
+        await check_all(await dial(address), spelling)
+
+
+@synchronous
+async def test_it_passes_against_itself_in_a_child() -> None:
+    async with running(*python("e2e.qtalk.functions"), "json", "short", "plain") as child:
         await check_all(of_child(child), Spelling("json", SHORT, JAVASCRIPT))
-        agree(await asyncio.wait_for(child.wait(), PATIENCE), 0)
-
-
-async def main() -> None:
-    writes_the_bytes_of_real_peers()
-    async with asyncio.timeout(PATIENCE):
-        await notices_each_violation()
-        await shows_the_quirks()
-    await passes_against_itself()
-    print(f"the Python peer writes the bytes of real peers, notices {len(VIOLATIONS)} violations, and passes against itself")
-
-
-if __name__ == "__main__":
-    asyncio.run(main())
+        assert await asyncio.wait_for(child.wait(), PATIENCE) == 0

@@ -1,31 +1,31 @@
-#!/usr/bin/env python3
 """Nodes that are limited to 512 MiB survive every kind of load on every listener, and keep answering small calls.
 
-    memory.py BUILT [--full] [LOAD…]
-
-BUILT is the directory with `qmesh`. Each load would make a node hold far more than its limit. `--full` adds the slow
-loads, uses four times as many clients, and repeats the gateway's loads with the service on another node.
+Each load would make a node hold far more than its limit. The slow loads have the marker `long`, and so have the gateway's
+loads with the service on another node. They and `--full` use four times as many clients.
 """
 
-import argparse
 import contextlib
 import functools
 import gzip
 import json
 import re
-import resource
 import socket
 import subprocess
-import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from pathlib import Path
 
-import memory_clients as clients
-from servers import Server, Servers, agree, free_port, servers, wait, wait_for_service
+import pytest
+
+from e2e.gateway import memory_clients as clients
+from e2e.gateway.servers import GatewayMesh, Server, listening, wait_for_service
+from e2e.support.ports import free_port
+from e2e.support.processes import python
+from e2e.support.waiting import wait
+
+pytestmark = pytest.mark.usefixtures("many_files")
 
 MEMORY_LIMIT = 512 << 20
 TEXT = b"x" * 4_000_000
@@ -53,7 +53,7 @@ class Node:
             return next(int(line.split()[1]) >> 10 for line in status if line.startswith(name))
 
     def answers_a_small_call(self) -> None:
-        agree("a small call", clients.request(self.ports["gateway"], "POST", "/echo.Echo/Say", b'{"text":"hi"}'), (200, b'"hi"'))
+        assert clients.request(self.ports["gateway"], "POST", "/echo.Echo/Say", b'{"text":"hi"}') == (200, b'"hi"'), "a small call"
 
 
 @dataclass
@@ -61,8 +61,7 @@ class Load:
     """The node under test, and the connections that keep it loaded."""
 
     node: Node
-    folder: str
-    qmesh: str
+    mesh: GatewayMesh
     clients: int
     held: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
@@ -73,38 +72,30 @@ class Load:
         return (self.connect(protocol) for _ in range(self.clients * times))
 
 
-def start(here: Servers, *words: str, protocols: tuple[str, ...] = (), files: str = "1024:") -> Node:
+def start(mesh: GatewayMesh, *words: str, protocols: tuple[str, ...] = (), files: str = "1024:") -> Node:
     ports = {protocol: free_port() for protocol in ("gateway", "metrics", *protocols)}
     special = {"qtalk": "--qtalk=tcp://127.0.0.1:{}", "peer": "--qtalk=tcp://127.0.0.1:{}?as=peer", "quic": "--qtalk=quic://127.0.0.1:{}?as=peer"}
     flags = [special.get(name, f"--{name}={{}}").format(port) for name, port in ports.items()]
     limits = ("prlimit", f"--data={MEMORY_LIMIT}", f"--nofile={files}")
-    process = here.start(*limits, f"{here.built}/qmesh", *words, *flags, *OPEN, "--gateway-allow", "*", "--data-dir", here.data_dir)
-    wait_for_service(here.listening(process, ports["gateway"]), "echo.Echo")
+    process = mesh.start(f"node-{ports['gateway']}", *limits, mesh.qmesh, *words, *flags, *OPEN, "--gateway-allow", "*", "--data-dir", mesh.data_dir)
+    wait_for_service(listening(process, ports["gateway"]), "echo.Echo")
     for protocol in {"nats", "port"} & ports.keys():
-        here.listening(process, ports[protocol])
+        listening(process, ports[protocol])
     return Node(process, ports)
-
-
-def start_import(here: Servers) -> Node:
-    port = free_port()
-    here.listening(here.start(sys.executable, "-B", str(Path(__file__).resolve().with_name("memory_server.py")), str(port)), port)
-    node = start(here, "import", f"grpc://127.0.0.1:{port}/lab.v1.Lab", "--call-timeout", "1m")
-    wait_for_service(Server(node.process, node.ports["gateway"]), "lab.v1.Lab")
-    return node
 
 
 def nested_variables(load: Load) -> None:
     body = b'{"query":"{services}","variables":{"unused":%s}}' % NESTED
     status, answer = clients.request(load.node.ports["gateway"], "POST", "/graphql", body)
-    agree("over HTTP", (status, json.loads(answer)["errors"][0]["extensions"]["code"]), (413, "RESOURCE_EXHAUSTED"))
+    assert (status, json.loads(answer)["errors"][0]["extensions"]["code"]) == (413, "RESOURCE_EXHAUSTED"), "over HTTP"
     connection = load.connect()
     clients.open_graphql(connection)
     connection.sendall(clients.websocket_frame(b'{"type":"subscribe","id":"1","payload":%s}' % body))
-    agree("over a WebSocket", json.loads(clients.read_websocket(connection))["payload"][0]["extensions"]["code"], "RESOURCE_EXHAUSTED")
+    assert json.loads(clients.read_websocket(connection))["payload"][0]["extensions"]["code"] == "RESOURCE_EXHAUSTED", "over a WebSocket"
 
 
 def oversized_body(load: Load) -> None:
-    agree("the status", clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", TEXT * 8)[0], 413)
+    assert clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", TEXT * 8)[0] == 413, "the status"
 
 
 def large_calls(load: Load) -> None:
@@ -114,7 +105,7 @@ def large_calls(load: Load) -> None:
 
     with ThreadPoolExecutor(load.clients) as threads:
         results = Counter(threads.map(call, range(load.clients)))
-    agree(f"the results, {results}", set(results), {"answered", (429, "RESOURCE_EXHAUSTED", "not_executed")})
+    assert set(results) == {"answered", (429, "RESOURCE_EXHAUSTED", "not_executed")}, f"the results, {results}"
 
 
 def unfinished(path: str, media_type: str, start: bytes) -> Callable[[Load], None]:
@@ -158,7 +149,7 @@ def silent_requests(load: Load) -> None:
 def announced_frames(open_socket: Callable[[socket.socket], bool]) -> Callable[[Load], None]:
     def load_with(load: Load) -> None:
         for connection in load.each():
-            agree("the upgrade", open_socket(connection), True)
+            assert open_socket(connection), "the upgrade"
             connection.sendall(clients.websocket_frame(TEXT)[:100])
 
     return load_with
@@ -170,7 +161,7 @@ def used_websockets(load: Load) -> None:
     for connection in load.each():
         clients.open_graphql(connection)
         connection.sendall(ping)
-        agree("the reply", clients.read_websocket(connection), b'{"type":"pong"}')
+        assert clients.read_websocket(connection) == b'{"type":"pong"}', "the reply"
 
 
 def many_websockets(load: Load) -> None:
@@ -178,9 +169,9 @@ def many_websockets(load: Load) -> None:
     opened = 0
     while opened < 4096 and clients.open_graphql(load.connect()):
         opened += 1
-    agree(f"{opened} WebSockets fill half of the budget", 1700 < opened <= 1820, True)
+    assert 1700 < opened <= 1820, f"{opened} WebSockets fill half of the budget"
     body = b'{"text":"%s"}' % TEXT[:1_000_000]
-    agree("a large call", clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", body)[0], 200)
+    assert clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", body)[0] == 200, "a large call"
 
 
 def busy_uploads(load: Load) -> None:
@@ -195,7 +186,7 @@ def busy_uploads(load: Load) -> None:
     for connection in connections:
         connection.sendall(b'""\n')
         response = clients.read_exactly(connection, 12) + connection.recv(4096)
-        agree(f"the status of {response!r}", response[:12], b"HTTP/1.1 200")
+        assert response[:12] == b"HTTP/1.1 200", f"the status of {response!r}"
 
 
 def idle_qtalk_channels(load: Load) -> None:
@@ -203,8 +194,8 @@ def idle_qtalk_channels(load: Load) -> None:
         with contextlib.suppress(ConnectionError):
             clients.open_qtalk_channels(connection, 512)
     wait("the charge for the channels", lambda: load.node.metric("used") > 48 << 20)
-    doctor = subprocess.run([load.qmesh, "doctor", "-o", "json", "--data-dir", f"{load.folder}/mesh"], capture_output=True, check=False)
-    agree("doctor's finding", "budget_exhausted" in [finding["kind"] for finding in json.loads(doctor.stdout)["findings"]], True)
+    doctor = load.mesh.attempt("doctor", "-o", "json")
+    assert "budget_exhausted" in [finding["kind"] for finding in json.loads(doctor.stdout)["findings"]], "doctor's finding"
 
 
 def ask_lab(load: Load, reply: str, method: str = "Ask") -> object:
@@ -216,17 +207,16 @@ def ask_lab(load: Load, reply: str, method: str = "Ask") -> object:
 def expanding_answer(load: Load) -> None:
     """An answer of 15 MB that has 90 MB as JSON is never written."""
     before = load.node.status_mib("VmHWM")
-    agree("the result", ask_lab(load, "escaped"), "RESOURCE_EXHAUSTED")
+    assert ask_lab(load, "escaped") == "RESOURCE_EXHAUSTED", "the result"
     growth = load.node.status_mib("VmHWM") - before
-    agree(f"the peak has grown by {growth} MiB, which is less than the JSON", growth < 80, True)
+    assert growth < 80, f"the peak has grown by {growth} MiB, which is less than the JSON"
 
 
 def expanding_answer_for_a_json_caller(load: Load) -> None:
     """For the CLI, the import itself converts to JSON. Its 60 MB fit into the budget only while that is free."""
     unfinished("/echo.Echo/Say", "application/json", b'{"text":"')(load)
-    command = [load.qmesh, "call", "lab.v1.Lab/Ask", '{"request":{"text":"escaped_less"}}', "--data-dir", f"{load.folder}/mesh"]
-    error = subprocess.run(command, capture_output=True, text=True, check=False).stderr
-    agree(f"the budget has stopped the conversion: {error}", "memory budget" in " ".join(error.split()), True)
+    error = load.mesh.attempt("call", "lab.v1.Lab/Ask", '{"request":{"text":"escaped_less"}}').stderr
+    assert "memory budget" in " ".join(error.split()), f"the budget has stopped the conversion: {error}"
 
 
 def unread_remote_uploads(service: Node, load: Load) -> None:
@@ -240,17 +230,17 @@ def unread_remote_uploads(service: Node, load: Load) -> None:
             clients.send_until_refused(load.connect(), head, items)
         time.sleep(0.2 if batch else 2)
         if not batch:
-            agree("the first uploads are still charged", load.node.metric("used") > 20 * 150_000, True)
-            agree("the import charges the items that it has taken", service.metric("used") > 20 * 50_000, True)
+            assert load.node.metric("used") > 20 * 150_000, "the first uploads are still charged"
+            assert service.metric("used") > 20 * 50_000, "the import charges the items that it has taken"
     growth = service.status_mib("VmRSS") - before
-    agree(f"the service's node has grown by {growth} MiB, which is less than the uploads", growth < 200, True)
+    assert growth < 200, f"the service's node has grown by {growth} MiB, which is less than the uploads"
 
 
 def first_large_answers(load: Load, method: str = "Ask") -> None:
     """The calls are admitted before the gateway has seen an answer of the method."""
     with ThreadPoolExecutor(150) as threads:
         results = Counter(threads.map(lambda _: ask_lab(load, "large", method), range(150)))
-    agree(f"the results, {results}", set(results) - {"RESOURCE_EXHAUSTED"}, {"answered"})
+    assert set(results) - {"RESOURCE_EXHAUSTED"} == {"answered"}, f"the results, {results}"
 
 
 def stalled_imported_streams(load: Load) -> None:
@@ -298,7 +288,7 @@ def data_after_qtalk_calls(load: Load) -> None:
     call = clients.qtalk_call(b"clock.Clock.Wait", b"[10000]") + TEXT[:500_000]
     # What is read together with a call stays charged, so more sessions would not fit.
     for _ in range(150):
-        agree("all data was sent before the response", clients.qtalk_send(load.connect("qtalk"), call), True)
+        assert clients.qtalk_send(load.connect("qtalk"), call), "all data was sent before the response"
 
 
 def gaps_in_quic_streams(port: str, protocol: str, streams: int, stream_bytes: int) -> Callable[[Load], None]:
@@ -330,7 +320,7 @@ def slow_nats_subscribers(load: Load) -> None:
 def nested_nats_requests(load: Load) -> None:
     payload = b'{"text":"hi","unused":[%s0]}' % (b'{"":{"":{"":{"":0}}}},' * 45_000)
     replies = clients.nats(load.connect("nats"), b"SUB reply 1\r\n" + b"PUB echo.Echo.Say reply %d\r\n%s\r\n" % (len(payload), payload) * 20, replies=20)
-    agree("the rejections", replies.count(b"Nats-Service-Error-Code: 400"), 20)
+    assert replies.count(b"Nats-Service-Error-Code: 400") == 20, "the rejections"
 
 
 def unfinished_qight_commands(load: Load) -> None:
@@ -390,12 +380,48 @@ MESSAGES: dict[str, Callable[[Load], None]] = {
 }
 
 
-def check(name: str, apply: Callable[[Load], None], load: Load, *others: Node) -> None:
+@pytest.fixture(scope="module")
+def mesh() -> Iterator[GatewayMesh]:
+    with GatewayMesh() as mesh:
+        yield mesh
+
+
+@pytest.fixture(scope="module")
+def local(mesh: GatewayMesh) -> Node:
+    """The node with `echo.Echo`, which the others need for their small calls."""
+    return start(mesh, "serve", "echo.Echo", "clock.Clock", protocols=("qtalk", "peer", "gopherpipe"))
+
+
+@pytest.fixture(scope="module")
+def remote(mesh: GatewayMesh, local: Node) -> Node:
+    return start(mesh, "mailbox", "serve", protocols=("qtalk", "peer", "gopherpipe", "nats", "qight", "quic"))
+
+
+@pytest.fixture(scope="module")
+def importer(mesh: GatewayMesh, local: Node) -> Node:
+    port = free_port()
+    mesh.server("lab", port, *python("e2e.gateway.memory_server"), str(port))
+    node = start(mesh, "import", f"grpc://127.0.0.1:{port}/lab.v1.Lab", "--call-timeout", "1m")
+    wait_for_service(Server(node.process, node.ports["gateway"]), "lab.v1.Lab")
+    return node
+
+
+@pytest.fixture
+def load_on(mesh: GatewayMesh, full: bool, request: pytest.FixtureRequest) -> Callable[[Node], Load]:
+    is_long = full or request.node.get_closest_marker("long")
+    return lambda node: Load(node, mesh, 600 if is_long else 150)
+
+
+def slow(loads: Iterable[str]) -> list[object]:
+    return [pytest.param(name, marks=pytest.mark.long) for name in loads]
+
+
+def survive(name: str, apply: Callable[[Load], None], load: Load, *others: Node) -> None:
     started, node = time.monotonic(), load.node
     with load.held:
         apply(load)
         for each in (node, *others):
-            agree(f"the exit status under {name}", each.process.poll(), None)
+            assert each.process.poll() is None, f"the exit status under {name}"
             each.answers_a_small_call()
         reserved, data = node.metric("used") >> 20, node.status_mib("VmData")
     # Parked browser sessions stay for a minute.
@@ -404,15 +430,54 @@ def check(name: str, apply: Callable[[Load], None], load: Load, *others: Node) -
     print(f"{name}: {reserved} MiB reserved, {data} MiB of data, {peak} MiB at most resident, {seconds:.1f} s", flush=True)
 
 
-def check_too_few_files(here: Servers) -> None:
-    node = start(here, "serve", "echo.Echo", files="100:100")
-    path = f"{here.folder}/{len(here.running) - 1}-prlimit.log"
+@pytest.mark.parametrize("name", [*GATEWAY, *slow(SLOW_GATEWAY)])
+def test_a_gateway_beside_its_service(load_on: Callable[[Node], Load], local: Node, name: str) -> None:
+    survive(name, (GATEWAY | SLOW_GATEWAY)[name], load_on(local))
+
+
+@pytest.mark.parametrize("name", MESSAGES)
+def test_a_nats_port(load_on: Callable[[Node], Load], remote: Node, local: Node, name: str) -> None:
+    survive(name, MESSAGES[name], load_on(remote), local)
+
+
+@pytest.mark.parametrize("name", [*IMPORT, *slow(SLOW_IMPORT)])
+def test_an_import(load_on: Callable[[Node], Load], importer: Node, name: str) -> None:
+    survive(name, (IMPORT | SLOW_IMPORT)[name], load_on(importer))
+
+
+@pytest.mark.parametrize("name", slow(GATEWAY | SLOW_GATEWAY | QUIC))
+def test_a_gateway_on_another_node(load_on: Callable[[Node], Load], remote: Node, local: Node, name: str) -> None:
+    survive(name, (GATEWAY | SLOW_GATEWAY | QUIC)[name], load_on(remote), local)
+
+
+@pytest.mark.long
+def test_uploads_to_an_import_on_another_node(load_on: Callable[[Node], Load], remote: Node, importer: Node) -> None:
+    wait_for_service(Server(remote.process, remote.ports["gateway"]), "lab.v1.Lab")
+    unread = functools.partial(unread_remote_uploads, importer)
+    survive("unread_remote_uploads", unread, load_on(remote), importer)
+    answered = functools.partial(first_large_answers, method="Collect")
+    survive("large_answers_to_remote_uploads", answered, load_on(remote), importer)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("local")
+def test_stalled_tunnels(load_on: Callable[[Node], Load], mesh: GatewayMesh) -> None:
+    with socket.create_server(("127.0.0.1", 0), backlog=4096) as server:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        exposer = start(mesh, "expose", f"tcp://127.0.0.1:{server.getsockname()[1]}", "--as", "sink")
+        forwarder = start(mesh, "forward", "sink", protocols=("port",))
+        survive("stalled_tunnels", functools.partial(stalled_tunnels, server), load_on(forwarder), exposer)
+
+
+def test_too_few_files(mesh: GatewayMesh) -> None:
+    node = start(mesh, "serve", "echo.Echo", files="100:100")
+    path = mesh.log_of(node.process)
 
     def count(text: str) -> int:
         with open(path) as log:
             return " ".join(log.read().split()).count(text)
 
-    agree("the warning at the start", count("need 5248 file descriptors, but the process may open only 100"), 1)
+    assert count("need 5248 file descriptors, but the process may open only 100") == 1, "the warning at the start"
     # A peer that dials the node at the same time causes a warning for another address.
     warning = f"cannot accept a connection address=127.0.0.1:{node.ports['gateway']}"
     with contextlib.ExitStack() as held:
@@ -420,45 +485,5 @@ def check_too_few_files(here: Servers) -> None:
             held.enter_context(clients.connect(node.ports["gateway"]))
         wait("the warning about accept", lambda: count(warning))
         time.sleep(0.5)
-        agree("the warnings after five attempts", count(warning), 1)
+        assert count(warning) == 1, "the warnings after five attempts"
     node.answers_a_small_call()
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser()
-    parser.add_argument("built")
-    parser.add_argument("--full", action="store_true")
-    parser.add_argument("loads", nargs="*")
-    options = parser.parse_intermixed_args()
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 65536), hard))
-
-    with servers(options.built) as here:
-
-        def run(node: Node, loads: dict[str, Callable[[Load], None]], *others: Node) -> None:
-            for name, apply in loads.items():
-                if name in options.loads or not options.loads:
-                    check(name, apply, Load(node, here.folder, f"{here.built}/qmesh", 600 if options.full else 150), *others)
-
-        local = start(here, "serve", "echo.Echo", "clock.Clock", protocols=("qtalk", "peer", "gopherpipe"))
-        run(local, GATEWAY | (SLOW_GATEWAY if options.full else {}))
-        remote = start(here, "mailbox", "serve", protocols=("qtalk", "peer", "gopherpipe", "nats", "qight", "quic"))
-        run(remote, MESSAGES, local)
-        importer = start_import(here)
-        run(importer, IMPORT | (SLOW_IMPORT if options.full else {}))
-        if options.full:
-            run(remote, GATEWAY | SLOW_GATEWAY | QUIC, local)
-            wait_for_service(Server(remote.process, remote.ports["gateway"]), "lab.v1.Lab")
-            run(remote, {"unread_remote_uploads": functools.partial(unread_remote_uploads, importer)}, importer)
-            run(remote, {"large_answers_to_remote_uploads": functools.partial(first_large_answers, method="Collect")}, importer)
-            with socket.create_server(("127.0.0.1", 0), backlog=4096) as server:
-                server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-                exposer = start(here, "expose", f"tcp://127.0.0.1:{server.getsockname()[1]}", "--as", "sink")
-                forwarder = start(here, "forward", "sink", protocols=("port",))
-                run(forwarder, {"stalled_tunnels": functools.partial(stalled_tunnels, server)}, exposer)
-        if not options.loads:
-            check_too_few_files(here)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,16 +1,13 @@
-"""Tests that external clients get neither the errors of stores, nor an operator's methods through a wildcard.
-
-Usage: internals.py BUILT [TEST...]
-"""
+"""Tests that external clients get neither the errors of stores, nor an operator's methods through a wildcard."""
 
 import http.client
 import json
 import resource
 import socket
-import sys
 
-from import_grpc import says
-from servers import PATIENCE, Server, Servers, agree, free_port, servers, wait, wait_for_service
+from e2e.gateway.servers import GatewayMesh, Server, listening, wait_for_service
+from e2e.support.ports import free_port
+from e2e.support.waiting import PATIENCE, wait
 
 ANONYMOUS = ("--without-proof", "anonymous")
 
@@ -21,9 +18,9 @@ def post(gateway: Server, path: str, body: object) -> str:
     return connection.getresponse().read().decode()
 
 
-def start_nats(mesh: Servers, *words: str) -> Server:
+def start_nats(mesh: GatewayMesh, *words: str) -> Server:
     port = free_port()
-    return mesh.listening(mesh.node("qmesh", "topic", "serve", "--nats", str(port), *ANONYMOUS, *words), port)
+    return listening(mesh.spawn("topic", "serve", "--nats", str(port), *ANONYMOUS, *words), port)
 
 
 def request(nats: Server, path: str, body: object) -> str:
@@ -39,31 +36,31 @@ def wait_for_responder(nats: Server, service: str) -> None:
     wait(service, lambda: not request(nats, f"{service}/absent", {}).startswith("NATS/1.0 503"))
 
 
-def store_errors(mesh: Servers) -> None:
+def test_store_errors(mesh: GatewayMesh) -> None:
     gateway, nats = mesh.gateway(), start_nats(mesh)
     for command, path, body, call, listener in (
         ("mailbox serve --trust-gateway node/gateway", "mailbox.Messages/Send", {"mailbox": "anonymous", "payload": {"text": "hi"}}, post, gateway),
         ("map serve", "replica.Maps/Set", {"name": "flags", "key": "a", "value": 1}, request, nats),
     ):
         # Without the signal, a write beyond the size limit fails. That limit does not apply to a pipe.
-        line = f"trap '' XFSZ; exec {mesh.built}/qmesh {command} --data-dir {mesh.data_dir} &> >(cat)"
-        owner, service = mesh.start("bash", "-c", line), path.split("/")[0]
+        line = f"trap '' XFSZ; exec {mesh.qmesh} {command} --data-dir {mesh.data_dir} &> >(cat)"
+        owner, service = mesh.start(command.split()[0], "bash", "-c", line), path.split("/")[0]
         wait_for_service(gateway, service)
         wait_for_responder(nats, service)
         stored = call(listener, path, body)
-        agree(stored, "error" in stored.lower(), False)
+        assert "error" not in stored.lower(), stored
         resource.prlimit(owner.pid, resource.RLIMIT_FSIZE, (1, 1))
         shown = call(listener, path, {**body, "value": 2} if "value" in body else body)
         later = post(gateway, path, body)
-        agree(shown + later, [part for part in (mesh.folder, "File too large") if part in shown + later], [])
-        says("the kind of error", shown, '"unknown"')
-        says("the log", mesh.cause_of(shown), "did not confirm the commit" if "value" in body else "File too large")
+        assert [part for part in (str(mesh.folder), "File too large") if part in shown + later] == [], shown + later
+        assert '"unknown"' in shown, "the kind of error"
+        assert ("did not confirm the commit" if "value" in body else "File too large") in mesh.cause_of(shown), "the log"
         owner.kill()
 
 
-def wildcards(mesh: Servers) -> None:
+def test_wildcards(mesh: GatewayMesh) -> None:
     calls = {"replica.Changes/list": {"kind": "map"}, "replica.Documents/delete": {"name": "a"}, "replica.Documents/forget": {"name": "b"}}
-    mesh.node("qmesh", "map", "serve")
+    mesh.spawn("map", "serve")
     for rules in (["replica.*/*"], ["replica.*/*", *calls]):
         gateway = mesh.gateway(*ANONYMOUS, *(f"--gateway-allow={rule}" for rule in rules))
         nats = start_nats(mesh, *(f"--nats-allow={rule}" for rule in rules))
@@ -71,13 +68,5 @@ def wildcards(mesh: Servers) -> None:
         for path, body in calls.items():
             wait_for_responder(nats, path.split("/")[0])
             for answer in (post(gateway, path, body), request(nats, path, body)):
-                says(path, answer, "false" if path in rules else "a rule that names it")
-        says("the owner", request(nats, "replica.DocumentOwner/remove", {"part": "Content"}), "a rule that names it")
-
-
-if __name__ == "__main__":
-    for test in (store_errors, wildcards):
-        if test.__name__ in (sys.argv[2:] or [test.__name__]):
-            with servers() as running:
-                test(running)
-            print(f"internals: {test.__name__}: ok")
+                assert ("false" if path in rules else "a rule that names it") in answer, path
+        assert "a rule that names it" in request(nats, "replica.DocumentOwner/remove", {"part": "Content"}), "the owner"

@@ -1,22 +1,23 @@
-#!/usr/bin/env python3
 """Follows docs/start/first-service.md as a reader does: installs the command, creates the project, builds it and calls it.
 
-    tutorial.py
-
-It runs the blocks that the page marks as run by this script, saves the page's Rust programs, and compares the output of the calls to
-them. commands.py runs the other blocks. The project and the installed command are in a temporary directory. Cargo needs its registry.
+It runs the blocks that the page marks as run by this test, saves the page's Rust programs, and compares the output of the calls to
+them. test_commands.py runs the other blocks. The project and the installed command are in a temporary directory. Cargo needs its registry.
 """
 
 import os
 import re
 import shlex
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from commands import PIECE, ROOT
+import pytest
+
+from e2e.manual.commands import PIECE
+from e2e.support.paths import ROOT
+
+pytestmark = pytest.mark.long
 
 PAGE = ROOT / "docs/start/first-service.md"
 PROGRAMS = ("src/main.rs", "examples/total.rs")
@@ -31,7 +32,7 @@ def steps() -> Iterator[str]:
     programs, is_marked, is_serving = list(PROGRAMS), False, False
     for piece in PIECE.finditer(PAGE.read_text()):
         if piece["directive"]:
-            is_marked = piece["argument"].strip() == "tests/e2e/manual/tutorial.py"
+            is_marked = piece["argument"].strip() == "tests/e2e/manual/test_tutorial.py"
             continue
         if piece["language"].startswith("rust"):
             path = Path(programs.pop(0))
@@ -49,14 +50,10 @@ def steps() -> Iterator[str]:
         raise ValueError(f"{PAGE} must show {' and '.join(PROGRAMS)}, and start the first")
 
 
-def main() -> None:
+def test_a_reader_builds_and_calls_a_first_service() -> None:
     with tempfile.TemporaryDirectory() as home:
         toolchain = {"CARGO_HOME": str(Path.home() / ".cargo"), "RUSTUP_HOME": str(Path.home() / ".rustup")}
         reader = {"HOME": home, "CARGO_INSTALL_ROOT": home, "PATH": f"{home}/bin{os.pathsep}{os.environ['PATH']}"}
         script = "\n".join([PRELUDE, *steps()])
         ended = subprocess.run(["bash", "-x", "-c", script], cwd=ROOT, env={**toolchain, **os.environ, **reader}, stdin=subprocess.DEVNULL)
-    sys.exit(ended.returncode)
-
-
-if __name__ == "__main__":
-    main()
+    assert ended.returncode == 0

@@ -1,28 +1,29 @@
-"""Checks that work on outside input is linear, by the CPU time of a mesh for inputs of the sizes n and 10n.
-
-    scaling.py DIRECTORY_OF_QMESH [PART_OF_A_NAME]
-"""
+"""Checks that work on outside input is linear, by the CPU time of a mesh for inputs of the sizes n and 10n."""
 
 import itertools
 import json
 import os
 import resource
 import socket
-import subprocess
-import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
 import cbor2
-import memory_clients as clients
+import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorSet
-from issuers import Issuer
 from msgspec import msgpack
-from servers import PATIENCE, Servers, free_port, servers, wait, wait_for_service
+
+from e2e.gateway import memory_clients as clients
+from e2e.gateway.issuer import Issuer
+from e2e.gateway.servers import GatewayMesh, listening, wait_for_service
+from e2e.support.ports import free_port
+from e2e.support.waiting import PATIENCE, wait
+
+pytestmark = pytest.mark.long
 
 # Linear work grows 10 times, and quadratic work 100 times.
 GROWTH_MAX = 20
@@ -59,31 +60,30 @@ class Site(BaseHTTPRequestHandler):
         self.wfile.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
 
 
-class Mesh:
-    """Each method sends one input, and returns the response."""
+class Target:
+    """Nodes with every kind of listener. Each method sends one input, and returns the response."""
 
-    def __init__(self, here: Servers) -> None:
-        self.here, self.issuer, self.site = here, Issuer(here.folder), ThreadingHTTPServer(("127.0.0.1", 0), Site)
+    def __init__(self, mesh: GatewayMesh) -> None:
+        self.mesh, self.issuer, self.site = mesh, Issuer(mesh.folder), ThreadingHTTPServer(("127.0.0.1", 0), Site)
         threading.Thread(target=self.site.serve_forever, daemon=True).start()
         self.port, self.nats_port, self.qtalk_port, self.proxy_port = (free_port() for _ in range(4))
         ports = ("--gateway", str(self.port), "--nats", str(self.nats_port), "--qtalk", f"tcp://127.0.0.1:{self.qtalk_port}")
         rules = ("--without-proof", "anonymous", "--gateway-allow", "*", *self.issuer.flags())
-        gateway = here.listening(here.node("qmesh", "mailbox", "serve", *ports, *rules), self.port)
-        here.node("qmesh", "map", "serve", "--write", "*=*")
-        here.node("qmesh", "serve", "echo.Echo")
-        here.node("qmesh", "expose", f"http://127.0.0.1:{self.site.server_port}", "--as", "site")
-        here.listening(here.node("qmesh", "forward", "--http-proxy", str(self.proxy_port)), self.proxy_port)
+        gateway = listening(mesh.spawn("mailbox", "serve", *ports, *rules), self.port)
+        mesh.spawn("map", "serve", "--write", "*=*")
+        mesh.spawn("serve", "echo.Echo")
+        mesh.spawn("expose", f"http://127.0.0.1:{self.site.server_port}", "--as", "site")
+        listening(mesh.spawn("forward", "--http-proxy", str(self.proxy_port)), self.proxy_port)
         wait_for_service(gateway, "replica.Maps")
         wait_for_service(gateway, "echo.Echo")
-        here.node("qmesh", "host", "--name", "host")
-        log = Path(here.folder, f"{len(here.running) - 1}-qmesh.log")
+        log = mesh.log_of(mesh.spawn("host", "--name", "host"))
         wait("the host", lambda: '"token"' in log.read_text())
         self.host = next(json.loads(line) for line in log.read_text().splitlines() if '"token"' in line)
         self.worker("publish", topic="a", payload=b"")
 
     def cpu_seconds(self) -> float:
         # Linux derives the id of a process's CPU clock from its pid.
-        return sum(time.clock_gettime(~it.pid << 3 | 2) for it in self.here.running) + sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
+        return sum(time.clock_gettime(~it.pid << 3 | 2) for it in self.mesh.running) + sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
 
     def idle_cpu_seconds(self) -> float:
         """The CPU time once the nodes have finished what follows a response, such as removing subscriptions."""
@@ -152,9 +152,8 @@ class Mesh:
         return self.worker("serve", lambda: wait(name, lambda: name.encode() in self.graphql("{services}")), offer=1, concurrency=1, service=service)
 
     def command(self, content: bytes, *words: str) -> bytes:
-        Path(self.here.folder, "input").write_bytes(content)
-        command = [f"{self.here.built}/qmesh", *words, "input", "--data-dir", self.here.data_dir]
-        return subprocess.run(command, cwd=self.here.folder, capture_output=True, timeout=10 * PATIENCE).stderr
+        Path(self.mesh.folder, "input").write_bytes(content)
+        return self.mesh.attempt(*words, "input", timeout=10 * PATIENCE).stderr.encode()
 
     def descriptors(self, *messages: dict[str, Any]) -> bytes:
         """The unknown method ends the import once it has compiled the file."""
@@ -163,7 +162,7 @@ class Mesh:
         words = ("import", f"grpc://127.0.0.1:{self.site.server_port}", "--read-only", "Unknown", "--descriptor-set")
         return self.command(FileDescriptorSet(file=[file]).SerializeToString(), *words)
 
-    def measure(self, send: Callable[["Mesh", int], bytes], n: int, expected: bytes) -> float:
+    def measure(self, send: Callable[["Target", int], bytes], n: int, expected: bytes) -> float:
         started = self.idle_cpu_seconds()
         response = send(self, n)
         assert expected in response, f"expected {expected!r} for {n}, found {response[:1000]!r}"
@@ -180,8 +179,8 @@ def paste(length: int) -> bytes:
     return b"\x04\x01\x01t" + varint(length) + b"x" * length
 
 
-def concurrent_insertions(mesh: Mesh, n: int) -> bytes:
-    return mesh.yjs(*(insertions([[paste(1)]] * n, first) for first in (1, n + 1)))
+def concurrent_insertions(target: Target, n: int) -> bytes:
+    return target.yjs(*(insertions([[paste(1)]] * n, first) for first in (1, n + 1)))
 
 
 def hpub(subject: str, headers: str) -> str:
@@ -210,7 +209,7 @@ HEADER, EMPTY = {"name": "a", "value": ""}, {"text": ""}
 SET_FIELD = 'replicaMaps_set(name:"a" key:"a" value:[%s])'
 
 # For each input: n, a part of both responses, and how to send it.
-INPUTS: dict[str, tuple[int, bytes, Callable[[Mesh, int], bytes]]] = {
+INPUTS: dict[str, tuple[int, bytes, Callable[[Target, int], bytes]]] = {
     "http headers": (9, OK, lambda m, n: m.http(WHO, headers=each(n, f"x-#: {'a' * 500}\r\n"))),
     "http header lists": (400, OK, lambda m, n: m.http(WHO, headers=f"accept: {each(n, 'a/#,')}*/*\r\ntracestate: {each(n, 'a#=,')}\r\n")),
     "http query": (600, OK, lambda m, n: m.http(f"/graphql?{each(n, 'a#=1&')}", b'{"query":"{services}"}')),
@@ -260,20 +259,16 @@ INPUTS: dict[str, tuple[int, bytes, Callable[[Mesh, int], bytes]]] = {
 }
 
 
-def main() -> None:
-    failed, wanted = [], "".join(sys.argv[2:])
-    if not any(wanted in name for name in INPUTS):
-        sys.exit(f"no input matches {wanted!r}; there are: {', '.join(INPUTS)}")
-    with servers() as here:
-        mesh = Mesh(here)
-        for name, (n, expected, send) in INPUTS.items():
-            if wanted in name:
-                small, large = min(mesh.measure(send, n, expected) for _ in range(2)), mesh.measure(send, 10 * n, expected)
-                print(f"{name:28} n = {n:6}: {small * 1000:6.0f} ms; 10n: {large * 1000:6.0f} ms", flush=True)
-                if large > GROWTH_MAX_OF.get(name, GROWTH_MAX) * max(small, SECONDS_MIN):
-                    failed.append(name)
-    sys.exit(f"the CPU time grows too fast: {', '.join(failed)}" if failed else 0)
+@pytest.fixture(scope="module")
+def target() -> Iterator[Target]:
+    with GatewayMesh() as mesh:
+        yield Target(mesh)
 
 
-if __name__ == "__main__":
-    main()
+@pytest.mark.parametrize("name", INPUTS)
+def test_the_cpu_time_grows_linearly(target: Target, name: str) -> None:
+    n, expected, send = INPUTS[name]
+    small = min(target.measure(send, n, expected) for _ in range(2))
+    large = target.measure(send, 10 * n, expected)
+    print(f"{name:28} n = {n:6}: {small * 1000:6.0f} ms; 10n: {large * 1000:6.0f} ms")
+    assert large <= GROWTH_MAX_OF.get(name, GROWTH_MAX) * max(small, SECONDS_MIN)
