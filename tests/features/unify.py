@@ -1,0 +1,1 @@
+../tools/features/unify.py
