@@ -5,16 +5,29 @@
 
 use std::{sync::OnceLock, time::Duration};
 
+use bytes::Bytes;
 use qmesh_transport::{Authority, Credentials, Identity};
 use rustls_pki_types::UnixTime;
 
 #[cfg(feature = "chitchat")]
 pub use crate::gossip::fuzzing::{discovery_gossip_filter, discovery_gossip_message};
+use crate::{Decompressor, config::MESSAGE_BYTES_MAX};
 pub use crate::{
     pulse::fuzzing::{discovery_pulse_machine, discovery_pulse_message},
     record::fuzzing::{discovery_record, discovery_record_text},
     seeds::fuzzing::discovery_address_file,
 };
+
+/// The payloads of a gossip channel, each after its length as one byte.
+pub fn discovery_compression(mut bytes: &[u8]) {
+    let mut decompressor = Decompressor::default();
+    while let Some((length, rest)) = bytes.split_first() {
+        let (payload, rest) = rest.split_at(usize::from(*length).min(rest.len()));
+        let Ok(message) = decompressor.decompress(Bytes::copy_from_slice(payload)) else { return };
+        assert!(message.is_none_or(|message| message.len() <= MESSAGE_BYTES_MAX));
+        bytes = rest;
+    }
+}
 
 /// The credentials of the node that receives the fuzzed bytes.
 pub(crate) fn credentials() -> &'static Credentials {
@@ -45,6 +58,7 @@ pub(crate) fn now() -> UnixTime {
 qmesh_test_support::fuzz_test! {
     "discovery_", setup = credentials();
     discovery_address_file: 4 << 10,
+    discovery_compression: 1 << 20,
     discovery_gossip_filter: 6 << 20,
     discovery_gossip_message: 6 << 20,
     discovery_pulse_machine: 1 << 20,

@@ -28,7 +28,7 @@
 //! - `record`: what a node announces, and its signed form
 //! - `directory`: snapshots, watches, and the pure reducer that builds them
 //! - `config`, `stats`, `tally`, `now`: the settings, the statistics, their counters, and clock readings
-//! - `carrier`: the interface to the sessions of the runtime
+//! - `carrier`, `compression`: the interface to the sessions of the runtime, and what a channel does to large messages
 //! - `membership`: the interface to a membership protocol
 //! - `neighbours`, `suspicions`: the peers that a node stays connected to in a large mesh, and the nodes that
 //!   are suspected or known to be dead
@@ -40,6 +40,7 @@
 //! - `fuzzing`: one function for each decoder, in tests and under fuzzers only
 
 mod carrier;
+mod compression;
 mod config;
 mod directory;
 #[cfg(any(test, feature = "__fuzzing"))]
@@ -59,8 +60,6 @@ mod suspicions;
 #[cfg_attr(not(feature = "chitchat"), expect(dead_code, reason = "only chitchat has these events"))]
 mod tally;
 
-#[doc(hidden)]
-pub use self::neighbours::{FULL_MESH_MAX, SESSION_IDLE_TIMEOUT};
 #[cfg(feature = "mdns")]
 pub use self::seeds::Mdns;
 pub use self::{
@@ -73,4 +72,9 @@ pub use self::{
     record::{Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, RecordTooLarge, ServiceRecord},
     seeds::{SeedError, SeedSource},
     stats::{GossipStats, Rejection},
+};
+#[doc(hidden)]
+pub use self::{
+    compression::{Compressor, Decompressor},
+    neighbours::{FULL_MESH_MAX, SESSION_IDLE_TIMEOUT},
 };

@@ -483,7 +483,17 @@ fn the_golden_messages_are_read() {
     let hello: Hello = read("hello_refused", kind::HELLO);
     assert_eq!(
         hello.features,
-        ["gossip/chitchat", "questions", "keys/1", "keys/asks", "rest", "relayed", "proofs", "search"]
+        [
+            "gossip/chitchat",
+            "questions",
+            "keys/1",
+            "keys/asks",
+            "rest",
+            "relayed",
+            "proofs",
+            "search",
+            "zstd"
+        ]
     );
     assert_eq!(read::<Claim>("claim", kind::CLAIM).key, "ada");
     assert_eq!(read::<Yielded>("yielded", kind::YIELDED), Yielded { is_clear: true, epoch: 301 });

@@ -7,6 +7,7 @@ mod mesh;
 mod network;
 mod processor;
 mod table;
+mod traffic;
 
 use std::{fmt, time::Duration};
 
@@ -117,7 +118,7 @@ async fn run_measurement(shape: Shape) -> anyhow::Result<Figures> {
     Ok(Figures {
         shape,
         interval_ms: u64::try_from(interval.as_millis())?,
-        bytes_per_node_s: (after.bytes - before.bytes) as f64 * per_node_s,
+        bytes_per_node_s: (after.traffic - before.traffic).sent.iter().sum::<u64>() as f64 * per_node_s,
         messages_per_node_s: (after.messages - before.messages) as f64 * per_node_s,
         cpu_us_per_node_s: cpu.as_secs_f64() * 1e6 * per_node_s,
         changes_at_rest: after.changes - before.changes,

@@ -132,6 +132,8 @@ pub(crate) struct PeerFeatures {
     pub(crate) proofs: bool,
     /// The peer knows every condition of a trace filter, and the queries for logs and history.
     pub(crate) search: bool,
+    /// The peer reads compressed gossip.
+    pub(crate) zstd: bool,
 }
 
 /// Identifies one of the sessions with a peer.

@@ -7,7 +7,10 @@ use qmesh_transport::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::mesh::{CONVERGENCE_TIMEOUT, GossipMesh};
+use super::{
+    mesh::{CONVERGENCE_TIMEOUT, GossipMesh},
+    traffic::TYPES,
+};
 
 /// The share of the nodes that are replaced. With 1,000 nodes, gossip then has to evict dead ones.
 const REPLACED_PERCENT: usize = 15;
@@ -21,6 +24,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Churn {
     /// Bytes that a node sends per second, until one period after the last replacement.
     pub bytes_per_node_s: f64,
+    /// The same for roll calls, lists of live nodes, exchanges of digests, and other messages.
+    #[serde(default)]
+    pub sent_by_type: [f64; TYPES.len()],
+    /// Those bytes before compression.
+    #[serde(default)]
+    pub plain_by_type: [f64; TYPES.len()],
     /// Seconds until a new node and all established nodes list each other: the median and the maximum.
     pub join_s: [f64; 2],
     /// Seconds until no established node lists a killed node: the median and the maximum.
@@ -42,8 +51,11 @@ pub(super) async fn measure(mesh: &mut GossipMesh) -> anyhow::Result<Churn> {
     // In the order of their starts, the nodes are at random places on the ring of ids.
     let mut victims: Vec<_> = mesh.live().take((nodes * REPLACED_PERCENT).div_ceil(100)).collect();
     let (mut joins, mut kills) = (Spreading::default(), Spreading::default());
-    let (began, bytes_before) = (Instant::now(), mesh.totals().bytes);
-    let (mut due, mut bytes_per_node_s) = (began, 0.0);
+    let began = Instant::now();
+    let traffic_before = mesh.totals().traffic;
+    let mut due = began;
+    let mut sent_by_type = [0.0; TYPES.len()];
+    let mut plain_by_type = sent_by_type;
     while !(victims.is_empty() && joins.pending.is_empty() && kills.pending.is_empty()) {
         let now = Instant::now();
         ensure!(now < due + CONVERGENCE_TIMEOUT, "directories differ after {CONVERGENCE_TIMEOUT:?}");
@@ -56,8 +68,10 @@ pub(super) async fn measure(mesh: &mut GossipMesh) -> anyhow::Result<Churn> {
         }
         sleep(POLL_INTERVAL).await;
         if victims.is_empty() && now < due {
-            let bytes = (mesh.totals().bytes - bytes_before) as f64;
-            bytes_per_node_s = bytes / nodes as f64 / began.elapsed().as_secs_f64();
+            let traffic = mesh.totals().traffic - traffic_before;
+            let per_node_s = |bytes: u64| bytes as f64 / nodes as f64 / began.elapsed().as_secs_f64();
+            sent_by_type = traffic.sent.map(per_node_s);
+            plain_by_type = traffic.plain.map(per_node_s);
         }
         kills.complete(|dead| established.iter().all(|node| !mesh.lists(*node, dead)));
         let joined = joins
@@ -66,7 +80,9 @@ pub(super) async fn measure(mesh: &mut GossipMesh) -> anyhow::Result<Churn> {
     }
     mesh.wait_for_convergence().await.context("at the end")?;
     Ok(Churn {
-        bytes_per_node_s,
+        bytes_per_node_s: sent_by_type.iter().sum(),
+        sent_by_type,
+        plain_by_type,
         join_s: joins.summary(),
         kill_s: kills.summary(),
         false_alarms: mesh.false_alarms(),

@@ -11,7 +11,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::network::{Link, Network};
+use super::{
+    network::{Link, Network},
+    traffic::Traffic,
+};
 
 /// Interval for comparing the directories, and therefore the resolution of all times.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -31,8 +34,6 @@ pub(super) struct GossipMesh {
     /// The ids of all nodes that were ever started, in order.
     ids: Vec<NodeId>,
     tasks: JoinSet<()>,
-    /// The bytes that killed nodes have sent.
-    bytes_of_killed: u64,
     created_at: Instant,
 }
 
@@ -41,10 +42,10 @@ struct Node {
     supervisor: AbortHandle,
 }
 
-/// Counters summed over all live nodes. `bytes` also counts what killed nodes sent.
-#[derive(Clone, Copy, Debug, Default)]
+/// Counters summed over all live nodes. `traffic` also counts what killed nodes sent.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Totals {
-    pub(super) bytes: u64,
+    pub(super) traffic: Traffic,
     pub(super) messages: u64,
     /// The number of directory changes.
     pub(super) changes: u64,
@@ -65,7 +66,6 @@ impl GossipMesh {
             nodes: BTreeMap::new(),
             ids: Vec::new(),
             tasks,
-            bytes_of_killed: 0,
             created_at: Instant::now(),
         };
         for _ in 0..nodes {
@@ -81,7 +81,8 @@ impl GossipMesh {
         let name = format!("node-{}", self.ids.len());
         let credentials = self.identity.credentials(&name)?;
         let id = credentials.id();
-        let carrier = Arc::new(Link { from: id, network: Arc::clone(&self.network) });
+        let carrier =
+            Arc::new(Link { from: id, protocol: self.config.protocol, network: Arc::clone(&self.network) });
         // As in the runtime, the incarnation is the time of the start in milliseconds.
         let incarnation = u64::try_from(self.created_at.elapsed().as_millis())? + 1;
         let map =
@@ -114,7 +115,6 @@ impl GossipMesh {
     /// Stops a node without notifying its peers, as if its process were killed.
     pub(super) fn kill(&mut self, id: NodeId) {
         if let Some(node) = self.nodes.remove(&id) {
-            self.bytes_of_killed += node.map.stats().bytes_out;
             node.supervisor.abort();
             self.network.detach(id);
         }
@@ -133,17 +133,11 @@ impl GossipMesh {
     }
 
     pub(super) fn totals(&self) -> Totals {
-        self.nodes.values().fold(
-            Totals { bytes: self.bytes_of_killed, ..Totals::default() },
-            |totals, node| {
-                let stats = node.map.stats();
-                Totals {
-                    bytes: totals.bytes + stats.bytes_out,
-                    messages: totals.messages + stats.messages_out,
-                    changes: totals.changes + node.map.directory().version(),
-                }
-            },
-        )
+        Totals {
+            traffic: self.network.traffic(),
+            messages: self.nodes.values().map(|node| node.map.stats().messages_out).sum(),
+            changes: self.nodes.values().map(|node| node.map.directory().version()).sum(),
+        }
     }
 
     fn has_converged(&self) -> bool {

@@ -11,12 +11,14 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh_discovery::{Carrier, FULL_MESH_MAX, GopherMap, SESSION_IDLE_TIMEOUT, neighbours};
+use qmesh_discovery::{Carrier, FULL_MESH_MAX, GopherMap, Protocol, SESSION_IDLE_TIMEOUT, neighbours};
 use qmesh_transport::NodeId;
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, sleep_until},
 };
+
+use super::traffic::{Channel, Traffic};
 
 /// The delay of each message.
 const DELAY: Duration = Duration::from_millis(1);
@@ -30,10 +32,16 @@ pub(super) struct Network {
     /// Notified when a message is added to `queue`.
     queued: Notify,
     live_nodes: Mutex<BTreeMap<NodeId, GopherMap>>,
-    /// Each session in both directions, and when a node last needed it.
-    sessions: Mutex<BTreeMap<NodeId, BTreeMap<NodeId, Instant>>>,
+    /// Each session in both directions.
+    sessions: Mutex<BTreeMap<NodeId, BTreeMap<NodeId, Session>>>,
+    traffic: Mutex<Traffic>,
     seeds: Mutex<Vec<(NodeId, NodeId)>>,
     dials: Mutex<Vec<(NodeId, NodeId)>>,
+}
+
+struct Session {
+    needed_at: Instant,
+    channel: Channel,
 }
 
 struct Message {
@@ -46,6 +54,7 @@ struct Message {
 /// The connection of one node to the network.
 pub(super) struct Link {
     pub(super) from: NodeId,
+    pub(super) protocol: Protocol,
     pub(super) network: Arc<Network>,
 }
 
@@ -62,14 +71,26 @@ impl Network {
         self.live_nodes.lock().remove(&id);
     }
 
+    pub(super) fn traffic(&self) -> Traffic {
+        *self.traffic.lock()
+    }
+
     /// Opens a session, or keeps it open.
     fn connect(&self, one: NodeId, other: NodeId) {
         let [Some(first), Some(second)] = [one, other].map(|id| self.live_nodes.lock().get(&id).cloned())
         else {
             return;
         };
-        let renew = |from, to| self.sessions.lock().entry(from).or_default().insert(to, Instant::now());
-        if [renew(one, other), renew(other, one)] == [None; 2] {
+        let mut sessions = self.sessions.lock();
+        let mut is_new = true;
+        for (from, to) in [(one, other), (other, one)] {
+            let peers = sessions.entry(from).or_default();
+            let channel = peers.remove(&to).map(|session| session.channel);
+            is_new &= channel.is_none();
+            peers.insert(to, Session { needed_at: Instant::now(), channel: channel.unwrap_or_default() });
+        }
+        drop(sessions);
+        if is_new {
             first.greet(other);
             second.greet(one);
         }
@@ -84,10 +105,9 @@ impl Network {
             if swept_at.elapsed() >= SESSION_IDLE_TIMEOUT / 4 {
                 (versions, swept_at) = (BTreeMap::new(), Instant::now());
                 needed.extend(&*self.seeds.lock());
-                self.sessions
-                    .lock()
-                    .values_mut()
-                    .for_each(|peers| peers.retain(|_, at| at.elapsed() < SESSION_IDLE_TIMEOUT));
+                self.sessions.lock().values_mut().for_each(|peers| {
+                    peers.retain(|_, session| session.needed_at.elapsed() < SESSION_IDLE_TIMEOUT)
+                });
             }
             for (id, map) in &*self.live_nodes.lock() {
                 let version = map.directory().version();
@@ -124,9 +144,9 @@ impl Network {
 
 impl Carrier for Link {
     fn send(&self, to: NodeId, bytes: Bytes) {
-        if !self.reaches(to) {
-            return;
-        }
+        let mut sessions = self.network.sessions.lock();
+        let Some(session) = sessions.get_mut(&self.from).and_then(|peers| peers.get_mut(&to)) else { return };
+        let bytes = session.channel.carry(bytes, self.protocol, &mut self.network.traffic.lock());
         let arrives_at = Instant::now() + DELAY;
         self.network.queue.lock().push_back(Message { arrives_at, from: self.from, to, bytes });
         self.network.queued.notify_one();

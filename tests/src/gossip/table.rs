@@ -2,7 +2,7 @@
 
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 
-use super::{Figures, protocol_name};
+use super::{Figures, protocol_name, traffic::TYPES};
 
 /// A table with one line for each mesh.
 #[must_use]
@@ -19,6 +19,8 @@ pub fn table(all: &[Figures]) -> String {
         "kill s",
         "false alarms",
         "churn: KB/s",
+        &TYPES.join(" / "),
+        "before compression",
         "join s, p50 / max",
         "kill s, p50 / max",
         "false alarms",
@@ -38,10 +40,16 @@ pub fn table(all: &[Figures]) -> String {
             format!("{:.2}", figures.kill_s),
             figures.changes_at_rest.to_string(),
             format!("{:.2}", figures.churn.bytes_per_node_s / 1e3),
+            by_type(figures.churn.sent_by_type),
+            by_type(figures.churn.plain_by_type),
             figures.churn.join_s.map(|seconds| format!("{seconds:.2}")).join(" / "),
             figures.churn.kill_s.map(|seconds| format!("{seconds:.2}")).join(" / "),
             figures.churn.false_alarms.to_string(),
         ]);
     }
     table.to_string()
+}
+
+fn by_type(bytes: [f64; TYPES.len()]) -> String {
+    bytes.map(|bytes| format!("{:.1}", bytes / 1e3)).join(" / ")
 }

@@ -80,9 +80,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
             return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
         }
         Ok(Ok(Some(RawFrame { kind: kind::GOSSIP, payload }))) => {
-            // `GopherMap` is the component that gossips the directory.
-            node.gopher_map().received(peer.id(), payload);
-            let work = Box::pin(gossip::read(Arc::clone(node), peer.id(), frames));
+            let work = Box::pin(gossip::read(Arc::clone(node), peer.id(), payload, frames));
             return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
         }
         Ok(Ok(Some(RawFrame { kind: kind::QUESTION, payload: question }))) => {

@@ -9,8 +9,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use qmesh_discovery::{Carrier, GossipStopped, Rejection};
+use qmesh_discovery::{Carrier, Compressor, Decompressor, GossipStopped, Rejection};
 use qmesh_transport::{Channel, NodeId, ResetCode};
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
     events::{self, MeshEvent},
@@ -102,30 +103,57 @@ pub(crate) async fn write(link: &Link) -> String {
         Err(closed) => return closed.to_string(),
     };
     writer.set_priority(priority::GOSSIP);
+    let mut compressor = Compressor::default();
     loop {
-        let message = link.gossip.take().await;
-        if let Err(error) = writer.write_all(framed::raw(kind::GOSSIP, &message)).await {
+        let message = match compressor.reset_at() {
+            Some(reset_at) => timeout_at(reset_at, link.gossip.take()).await.ok(),
+            None => Some(link.gossip.take().await),
+        };
+        // Compress only now: a message that was replaced while it waited must not enter the history.
+        let payload = match message {
+            Some(message) if link.features.zstd => compressor.compress(message, Instant::now()),
+            Some(message) => message,
+            None => compressor.reset(),
+        };
+        if let Err(error) = writer.write_all(framed::raw(kind::GOSSIP, &payload)).await {
             return error.to_string();
         }
     }
 }
 
 /// Reads gossip from a peer until the channel ends.
-pub(crate) async fn read(node: Arc<NodeInner>, peer: NodeId, mut frames: Frames) -> Result<(), String> {
+pub(crate) async fn read(
+    node: Arc<NodeInner>,
+    peer: NodeId,
+    first: Bytes,
+    mut frames: Frames,
+) -> Result<(), String> {
     let broken = |error: FrameError| {
         if !matches!(error, FrameError::Read(_)) {
             node.counters().broken_channels.increment();
         }
         error.to_string()
     };
+    let mut decompressor = Decompressor::default();
+    let mut receive = |payload, frames: &mut Frames| {
+        let message = decompressor.decompress(payload).map_err(|rejection| {
+            frames.stop(ResetCode::PROTOCOL);
+            node.counters().broken_channels.increment();
+            format!("compressed gossip is invalid: {rejection}")
+        })?;
+        if let Some(message) = message {
+            node.gopher_map().received(peer, message);
+        }
+        Ok::<_, String>(())
+    };
+    receive(first, &mut frames)?;
     while let Some(mut chunk) = frames.next().await.map_err(broken)? {
         while let Some(RawFrame { kind, payload }) = chunk.next() {
             if kind != kind::GOSSIP {
                 frames.stop(ResetCode::PROTOCOL);
                 return Err(broken(FrameError::Unexpected(kind)));
             }
-            // Pass the message to `GopherMap`, the gossip component.
-            node.gopher_map().received(peer, chunk.bytes.slice(payload));
+            receive(chunk.bytes.slice(payload), &mut frames)?;
         }
         frames.free_buffer();
     }

@@ -48,6 +48,8 @@ const RELAYED: &str = "relayed";
 const PROOFS: &str = "proofs";
 /// A node with this feature knows every condition of a trace filter, and the queries for logs and history.
 const SEARCH: &str = "search";
+/// A node with this feature reads compressed gossip.
+const ZSTD: &str = "zstd";
 
 /// A session whose peer has sent its hello, with the control channel.
 #[derive(Debug)]
@@ -184,7 +186,8 @@ async fn read_hello(frames: &mut Frames) -> Result<Hello, HelloError> {
 pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
     let features = |protocol| {
         let fixed = [QUESTIONS, KEYS, KEY_QUESTIONS, IDLE_CLOSE, RELAYED, PROOFS, SEARCH];
-        [format!("{GOSSIP}{protocol}")].into_iter().chain(fixed.map(str::to_owned))
+        let zstd = (protocol == GossipProtocol::Chitchat).then_some(ZSTD);
+        [format!("{GOSSIP}{protocol}")].into_iter().chain(fixed.into_iter().chain(zstd).map(str::to_owned))
     };
     let issues = own.issues.into_iter().flat_map(|signer| [ISSUES.to_owned(), format!("{ISSUES}/{signer}")]);
     Hello {
@@ -252,6 +255,7 @@ fn greeted_session(
         relayed: has(RELAYED),
         proofs: has(PROOFS),
         search: has(SEARCH),
+        zstd: has(ZSTD),
         exact: theirs.codecs.iter().any(|codec| codec == Codec::Exact.name()),
     };
     GreetedSession { link: Arc::new(Link::new(session, rank, features)), name, frames, writer }
