@@ -85,6 +85,9 @@ pub(crate) struct Serve {
     /// The number of idle services in addition to the one that is called
     #[arg(long, default_value = "0")]
     pub(crate) idle_services: usize,
+    /// The only core on which the server runs.
+    #[arg(long)]
+    pub(crate) core: Option<usize>,
 }
 
 /// The options of a driver.

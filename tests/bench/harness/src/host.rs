@@ -21,6 +21,7 @@ use crate::{
     load::{Counter, SharedCounts, Tally},
     scenarios::{self, Scenario, Shape},
     system::System,
+    usage,
 };
 
 /// The settings of a system's server.
@@ -53,6 +54,9 @@ pub(crate) fn serve<S: System>(options: &Serve) -> Result<()> {
         idle_services: options.idle_services,
         ..Host::new(Certificates::open(&options.certificates), scenarios::find(&options.scenario)?)
     };
+    if let Some(core) = options.core {
+        usage::pin_to(core)?;
+    }
     S::block_on(async {
         tokio::select! {
             ended = S::serve(host.clone()) => ended,

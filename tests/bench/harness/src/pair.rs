@@ -44,8 +44,8 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs the driver and prints its results.
 pub(crate) fn drive<S: System>(options: &Drive) -> Result<()> {
     let scenario = scenarios::find(&options.scenario)?;
-    if scenario.placement == Placement::OneCore {
-        usage::pin_to_one_core()?;
+    if matches!(scenario.placement, Placement::OneCore | Placement::CoreEach) {
+        usage::pin_to(usage::driver_core()?)?;
     }
     let sample = S::block_on(measure::<S>(scenario))?;
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&sample)?)?)
@@ -104,7 +104,7 @@ impl Pair {
                 let client = S::connect_here(host.clone()).await?;
                 (ServerLocation::ThisProcess(host), client)
             }
-            Placement::OneCore | Placement::Anywhere => {
+            Placement::OneCore | Placement::CoreEach | Placement::Anywhere => {
                 let mut servers = Vec::new();
                 for index in 0..scenario.servers {
                     servers.push(Server::start::<S>(scenario, folder.path(), index, 0).await?);

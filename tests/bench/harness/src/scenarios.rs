@@ -37,6 +37,8 @@ pub enum Resource {
 pub enum Placement {
     /// All processes on one core. This measures only the work, without the time to wake an idle core.
     OneCore,
+    /// Driver and server each on its own core, as in containers with one CPU. tokio then starts one worker.
+    CoreEach,
     /// On any core.
     Anywhere,
     /// Caller and service in one process.
@@ -92,6 +94,7 @@ const IN_ONE_NODE: Scenario = Scenario { callers: 1, placement: Placement::OnePr
 const IDLE: Scenario = Scenario { callers: 1, ..UNARY };
 /// A system without a codec sends as many bytes as an order has in MessagePack.
 const ORDERS: Scenario = Scenario { payload_bytes: 214, ..UNARY };
+const PINNED: Scenario = Scenario { placement: Placement::CoreEach, ..ORDERS };
 const PACED: Scenario = Scenario { callers: 256, ..ORDERS };
 
 /// Every scenario, in the order of measurement.
@@ -216,6 +219,21 @@ pub static SCENARIOS: &[Scenario] = &[
         shape: Shape::Items,
         callers: 1,
         ..ORDERS
+    },
+    Scenario { id: "pinned-64", title: "calls with an order, 64 callers, a core for each process", ..PINNED },
+    Scenario {
+        id: "pinned-oneway",
+        title: "one-way orders, a core for each process",
+        shape: Shape::OneWay,
+        callers: 1,
+        ..PINNED
+    },
+    Scenario {
+        id: "pinned-stream",
+        title: "server stream of orders, a core for each process",
+        shape: Shape::Items,
+        callers: 1,
+        ..PINNED
     },
     Scenario {
         id: "paced-10",

@@ -1,6 +1,6 @@
 //! CPU time, memory and cores of a process.
 
-use std::{fs, time::Duration};
+use std::{fs, sync::OnceLock, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
 use nix::{
@@ -16,18 +16,28 @@ pub struct Process {
     clock: ClockId,
 }
 
-/// Pins this process and its future children to one core.
-pub(crate) fn pin_to_one_core() -> Result<()> {
-    let this = Pid::from_raw(0);
-    let allowed = sched_getaffinity(this)?;
-    // Use the last core, since interrupts usually go to the first one.
-    let core = (0..CpuSet::count())
-        .rev()
-        .find(|core| allowed.is_set(*core) == Ok(true))
-        .context("this process is not allowed to run on any core")?;
+/// The cores on which this process could run before it was pinned.
+fn cores() -> Result<&'static [usize]> {
+    static CORES: OnceLock<Vec<usize>> = OnceLock::new();
+    let allowed = sched_getaffinity(Pid::from_raw(0))?;
+    Ok(CORES.get_or_init(|| (0..CpuSet::count()).filter(|core| allowed.is_set(*core) == Ok(true)).collect()))
+}
+
+/// The core of a pinned driver. It is the last one, since interrupts usually go to the first.
+pub(crate) fn driver_core() -> Result<usize> {
+    cores()?.last().copied().context("this process is not allowed to run on any core")
+}
+
+/// The core of a server that does not share the driver's.
+pub(crate) fn server_core() -> Result<usize> {
+    cores()?.iter().rev().nth(1).copied().context("this scenario needs two cores")
+}
+
+/// Pins this thread, and the threads and processes that it starts, to one core.
+pub(crate) fn pin_to(core: usize) -> Result<()> {
     let mut only = CpuSet::new();
     only.set(core)?;
-    Ok(sched_setaffinity(this, &only)?)
+    Ok(sched_setaffinity(Pid::from_raw(0), &only)?)
 }
 
 // === impl Process ===

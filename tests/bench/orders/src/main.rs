@@ -16,8 +16,18 @@ static SYSTEMS: &[Entry] = &[
 ];
 
 /// The scenarios of every system in this package.
-const SCENARIOS: &[&str] =
-    &["orders-1", "orders-64", "orders-oneway", "orders-stream", "paced-10", "paced-50", "paced-80"];
+const SCENARIOS: &[&str] = &[
+    "orders-1",
+    "orders-64",
+    "orders-oneway",
+    "orders-stream",
+    "pinned-64",
+    "pinned-oneway",
+    "pinned-stream",
+    "paced-10",
+    "paced-50",
+    "paced-80",
+];
 
 fn main() -> Result<()> {
     qmesh_bench_harness::run(SYSTEMS)

@@ -15,7 +15,14 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{args, host::Ready, load::Tally, scenarios::Scenario, system::System, usage::Process};
+use crate::{
+    args,
+    host::Ready,
+    load::Tally,
+    scenarios::{Placement, Scenario},
+    system::System,
+    usage::{self, Process},
+};
 
 /// The time that a server has to exit before it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +49,10 @@ impl Server {
     ) -> Result<Self> {
         let (index, idle) = (format!("--index={index}"), format!("--idle-services={idle_services}"));
         let certificates = format!("--certificates={}", certificates.display());
-        let arguments = ["serve", S::NAME, scenario.id, &index, &idle, &certificates];
+        let mut arguments = vec!["serve", S::NAME, scenario.id, &index, &idle, &certificates];
+        let core = (scenario.placement == Placement::CoreEach).then(usage::server_core).transpose()?;
+        let core = core.map(|core| format!("--core={core}"));
+        arguments.extend(core.as_deref());
         let mut child = args::child(&env::current_exe()?, &arguments)?
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
