@@ -1,12 +1,13 @@
 """Runs third-party gRPC, gRPC-Web and Connect clients against `qmesh gateway` in front of the example's `shop.Cart`.
 
-grpcio and `buf curl` discover the service by reflection;
-the connect-node client is generated from the output of `qmesh contract show --as proto`.
+grpcio and `buf curl` discover the service by reflection; the connect-node client is generated from the output of
+`qmesh contract show --as proto`.
 """
 
 import json
 import os
 import subprocess
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -33,12 +34,18 @@ SERVING, NOT_SERVING = health_pb2.HealthCheckResponse.SERVING, health_pb2.Health
 run = partial(processes.run, timeout=2 * PATIENCE)
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
+def mesh() -> Iterator[GatewayMesh]:
+    with GatewayMesh() as mesh:
+        yield mesh
+
+
+@pytest.fixture(scope="module")
 def shop(mesh: GatewayMesh) -> subprocess.Popen[bytes]:
     return mesh.spawn(program="examples/gateway")
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def gateway(mesh: GatewayMesh, request: pytest.FixtureRequest) -> Server:
     """A gateway that starts before the shop."""
     gateway = mesh.gateway()
