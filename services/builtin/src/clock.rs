@@ -42,7 +42,7 @@ pub struct Reading {
 
 /// Returns the service, for a node to serve.
 pub fn server() -> Server<ClockContract, impl Clock> {
-    ClockServer::new(|| ClockService { started_at: Instant::now() }).version(env!("CARGO_PKG_VERSION"))
+    ClockServer::new(|| ClockService { started_at: Instant::now() }).version(qmesh_ingress::BUILT_IN_VERSION)
 }
 
 struct ClockService {

@@ -54,7 +54,7 @@ pub enum EchoError {
 
 /// Returns the service, for a node to serve.
 pub fn server() -> Server<EchoContract, impl Echo> {
-    EchoServer::new(|| EchoService).version(env!("CARGO_PKG_VERSION"))
+    EchoServer::new(|| EchoService).version(qmesh_ingress::BUILT_IN_VERSION)
 }
 
 /// The service has no state.

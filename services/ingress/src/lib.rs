@@ -61,3 +61,8 @@ pub use linger::Linger;
 pub use roots::web_connector;
 #[doc(hidden)]
 pub use shares::{Share, Shares};
+
+/// The version that the built-in services announce. It does not follow the crates' version, because policies, callers
+/// and dashboards select instances by it.
+#[doc(hidden)]
+pub const BUILT_IN_VERSION: &str = "0.1.0";

@@ -40,7 +40,7 @@ struct Handler {
 pub(crate) fn server(stores: Stores, access: Access) -> Server<InspectContract, impl Inspect> {
     let handler = Handler { stores: Arc::new(stores), access };
     InspectServer::new(move || handler.clone())
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(qmesh_ingress::BUILT_IN_VERSION)
         .inspection(Inspection::shared("Replicas"))
         .authorize(|caller, _, _| if caller.is_external() { Decision::Deny } else { Decision::Allow })
 }

@@ -70,7 +70,7 @@ pub(super) fn server(
     operators: Operators,
 ) -> Server<InspectContract, impl Inspect> {
     let handler = Handler { instance, operators };
-    let server = InspectServer::new(move || handler.clone()).version(env!("CARGO_PKG_VERSION"));
+    let server = InspectServer::new(move || handler.clone()).version(qmesh_ingress::BUILT_IN_VERSION);
     server.inspection(Inspection::shared("Mailboxes")).authorize(only_operators)
 }
 

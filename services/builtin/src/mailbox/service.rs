@@ -215,7 +215,7 @@ impl MailboxService {
         let server = MailboxServer::try_new(new_handler)
             .sequential()
             .internal()
-            .version(env!("CARGO_PKG_VERSION"))
+            .version(qmesh_ingress::BUILT_IN_VERSION)
             .queue(QUEUE)
             .hands_over(remaining)
             .restart(restart);

@@ -44,7 +44,7 @@ struct Handler {
 
 pub(super) fn server(topics: Topics, watches: Arc<Watches>) -> Server<InspectContract, impl Inspect> {
     let handler = Handler { topics, watches };
-    let server = InspectServer::new(move || handler.clone()).version(env!("CARGO_PKG_VERSION"));
+    let server = InspectServer::new(move || handler.clone()).version(qmesh_ingress::BUILT_IN_VERSION);
     server.inspection(Inspection::shared("Topics")).authorize(only_operators)
 }
 

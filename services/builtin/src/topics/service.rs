@@ -66,7 +66,7 @@ impl Topics {
         TopicExchangeServer::new(new_handler)
             .sequential()
             .internal()
-            .version(env!("CARGO_PKG_VERSION"))
+            .version(qmesh_ingress::BUILT_IN_VERSION)
             // A drain ends the streams of subscribers at once. Those between nodes stay, for the node's own program.
             .hands_over(|| None)
             .started(Exchange::start)

@@ -124,7 +124,7 @@ impl Exposure {
             move || socket::check(&backend.exposure.address).map(|()| Exposer(Arc::clone(&backend)));
         TunnelServer::try_new(new_handler)
             .named(name)
-            .version(env!("CARGO_PKG_VERSION"))
+            .version(qmesh_ingress::BUILT_IN_VERSION)
             .ready_when(move |_node| {
                 let backend = Arc::clone(&for_readiness);
                 async move {

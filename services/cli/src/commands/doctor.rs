@@ -76,7 +76,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     match output {
         OutputFormat::Json => {
             let nodes: Vec<_> = diagnosis.nodes.keys().collect();
-            let mut report = json!({ "nodes": nodes, "findings": found });
+            let mut report = json!({ "nodes": nodes, "versions": versions(&diagnosis), "findings": found });
             if !diagnosis.unchecked.is_empty() {
                 report["unchecked"] = json!(diagnosis.unchecked);
             }
@@ -170,6 +170,15 @@ fn paths(diagnosis: &Diagnosis) -> Vec<SessionPath<'_>> {
     paths
 }
 
+/// The nodes that run each version of qmesh.
+fn versions(diagnosis: &Diagnosis) -> BTreeMap<&str, Vec<&str>> {
+    let mut versions = BTreeMap::<_, Vec<_>>::new();
+    for (node, about) in &diagnosis.nodes {
+        versions.entry(about.version.as_str()).or_default().push(node.as_str());
+    }
+    versions
+}
+
 fn print(diagnosis: &Diagnosis) -> anyhow::Result<()> {
     let (colours, width) = (has_colours(&std::io::stdout()), output::terminal_width());
     for finding in &diagnosis.findings {
@@ -181,6 +190,9 @@ fn print(diagnosis: &Diagnosis) -> anyhow::Result<()> {
         let what = output::wrap(&format!("{label} {}", finding.what), INDENT, width);
         let advice = format!("{}{}", " ".repeat(INDENT), text::with_program_name(&finding.advice));
         output::line(format!("{what}\n{}", faint(&output::wrap(&advice, INDENT, width))))?;
+    }
+    for (version, nodes) in versions(diagnosis) {
+        output::error_line(format!("qmesh {version} on {}", text::count(nodes.len(), "node")));
     }
     let nodes = text::count(diagnosis.nodes.len(), "node");
     let verdict = match diagnosis.findings.len() {

@@ -169,6 +169,9 @@ async fn doctor_passes_a_healthy_mesh_and_reports_an_unreachable_seed() {
         (0, "2 nodes checked, nothing is wrong\n"),
         "{healthy:?}"
     );
+    let version = env!("CARGO_PKG_VERSION");
+    assert_eq!(healthy.stderr, format!("qmesh {version} on 2 nodes\n"));
+    assert_eq!(host.json(&["doctor"]).await["versions"][version].as_array().map(Vec::len), Some(2));
     host.eventually(&["doctor", "--paths"], |report| names(&report["paths"], "path") == ["unix", "unix"])
         .await;
     let paths = host.run(&["doctor", "--paths"]).await;

@@ -62,7 +62,7 @@ struct Front {
 pub(crate) fn serve(node: NodeBuilder, sources: Sources, access: Access) -> NodeBuilder {
     let node = node.serve(sources.clone().server().internal());
     let front = move || Front { sources: sources.clone(), access: access.clone(), trackers: OnceLock::new() };
-    node.serve(ChangesServer::singleton(front).internal().version(env!("CARGO_PKG_VERSION")))
+    node.serve(ChangesServer::singleton(front).internal().version(qmesh_ingress::BUILT_IN_VERSION))
 }
 
 impl Changes for Front {

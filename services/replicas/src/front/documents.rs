@@ -28,7 +28,7 @@ pub trait Documents {
 pub(crate) struct Front;
 
 pub(crate) fn server() -> qmesh::Server<DocumentsContract, Front> {
-    DocumentsServer::new(|| Front).version(env!("CARGO_PKG_VERSION"))
+    DocumentsServer::new(|| Front).version(qmesh_ingress::BUILT_IN_VERSION)
 }
 
 async fn remove(cx: &Context, method: &str, name: &str, part: Removal) -> Result<bool, Error> {

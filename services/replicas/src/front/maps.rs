@@ -131,7 +131,7 @@ pub struct Counter {
 pub(crate) struct Front;
 
 pub(crate) fn server() -> Server<MapsContract, Front> {
-    MapsServer::new(|| Front).version(env!("CARGO_PKG_VERSION"))
+    MapsServer::new(|| Front).version(qmesh_ingress::BUILT_IN_VERSION)
 }
 
 async fn read(

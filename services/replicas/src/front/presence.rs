@@ -59,7 +59,7 @@ pub struct Renewal {
 pub(crate) struct Front;
 
 pub(crate) fn server() -> Server<PresenceContract, Front> {
-    PresenceServer::new(|| Front).version(env!("CARGO_PKG_VERSION"))
+    PresenceServer::new(|| Front).version(qmesh_ingress::BUILT_IN_VERSION)
 }
 
 impl Presence for Front {

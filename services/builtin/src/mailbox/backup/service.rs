@@ -51,7 +51,7 @@ pub(in crate::mailbox) fn server(
     let (instance, pages) = (Arc::clone(instance), Arc::new(Semaphore::new(PAGES_MAX)));
     let handler =
         Handler { instance, owners: owners.to_vec(), has_topics, pages, checkpoints: Arc::default() };
-    BackupServer::new(move || handler.clone()).version(env!("CARGO_PKG_VERSION"))
+    BackupServer::new(move || handler.clone()).version(qmesh_ingress::BUILT_IN_VERSION)
 }
 
 impl Handler {

@@ -43,7 +43,7 @@ pub(in crate::mailbox) fn server(gateways: Gateways) -> Server<MessagesContract,
     let new_handler = move || Handler { gateways: gateways.clone(), mailboxes: OnceLock::new() };
     MessagesServer::new(new_handler)
         .sequential()
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(qmesh_ingress::BUILT_IN_VERSION)
         .queue(QUEUE)
         .waiting(Limit::ServiceWaiting.default_max())
 }
