@@ -72,25 +72,22 @@ def test_openapi(mesh: Web) -> None:
     assert all(line in logged for line in wanted), f"the access log: {logged}"
 
 
-@pytest.fixture(scope="module")
-def changing(mesh: Web) -> list[int]:
-    """Two instances of a service. Each is the last one with its routes."""
+def test_drain(mesh: Web) -> None:
+    """Each instance is the last one with its routes."""
     servers = [mesh.express(), mesh.express()]
     for server in servers:
         mesh.member(server, "changing", "--route", f"r{server}=/echo")
     wait("both instances", lambda: any(it["name"] == "changing" and len(it["nodes"]) == 2 for it in mesh.query("services")))
-    return servers
+    mesh.run("drain", f"changing-{servers[0]}")
 
 
-def test_drain(mesh: Web, changing: list[int]) -> None:
-    mesh.run("drain", f"changing-{changing[0]}")
-
-
-@pytest.mark.usefixtures("changing")
-def test_listed_cause(mesh: Web) -> None:
-    ask(mesh.forward("changing", "--name", "to-changing"), "GET", "/broken")
-    table = [str(mesh.qmesh), "trace", "--service", "changing", "--data-dir", str(mesh.data_dir)]
-    wait("the cause in the list of traces", lambda: "GET /broken: 500" in run(*table))
+def test_listed_cause() -> None:
+    """This needs a mesh of its own, since access rules withhold causes."""
+    with Web() as mesh:
+        mesh.member(mesh.express(), "web")
+        ask(mesh.forward("web"), "GET", "/broken")
+        table = [str(mesh.qmesh), "trace", "--service", "web", "--data-dir", str(mesh.data_dir)]
+        wait("the cause in the list of traces", lambda: "GET /broken: 500" in run(*table))
 
 
 def test_tls(mesh: Web) -> None:
@@ -144,7 +141,8 @@ def test_client_certificate(mesh: Web) -> None:
     port, listed = free_port(), "https://listed.test"
     mesh.run("ca", "issue", "ada", "--client")
     mesh.node("gateway", str(port), "--gateway-http", "echo=/app", "--gateway-allow", "echo/*", "--gateway-origin", listed)
-    curl = ["curl", "-sk", "--noproxy", "*", "--cert", f"{mesh.folder}/ada/ada.pem", "-o", "/dev/null", "-w", "%{http_code}", f"https://127.0.0.1:{port}/app/"]
+    certificate = ["--cert", f"{mesh.folder}/ada/ada.pem", "--key", f"{mesh.folder}/ada/ada.key.pem"]
+    curl = ["curl", "-sk", "--noproxy", "*", *certificate, "-o", "/dev/null", "-w", "%{http_code}", f"https://127.0.0.1:{port}/app/"]
     wait("the service", lambda: run(*curl) == "200")
     pages = ["Origin: https://other.test", "Referer: https://other.test/", f"Referer: {listed}.example/", f"Origin: {listed}", f"Referer: {listed}/"]
     statuses = [run(*curl, "-H", "Sec-Fetch-Site: cross-site", "-H", page) for page in pages]
