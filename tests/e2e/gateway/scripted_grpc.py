@@ -88,6 +88,8 @@ class Connection(socketserver.StreamRequestHandler):
             return None
         if script == "cancel":
             return self.respond(stream, b"", CANCELLED)
+        if script == "idle":
+            return self.headers(stream)
         if script == "trickle":
             self.headers(stream)
             message = framed(b"\x0a\x01x")

@@ -236,10 +236,10 @@ def test_flags_raise_the_size_and_the_default_deadline(mesh: GatewayMesh) -> Non
 
 
 @contextlib.contextmanager
-def import_scripted(mesh: GatewayMesh) -> Iterator[tuple[Any, Client]]:
+def import_scripted(mesh: GatewayMesh, *flags: str) -> Iterator[tuple[Any, Client]]:
     described = reflection_pb2.ServerReflectionResponse(file_descriptor_response={"file_descriptor_proto": [FILE.SerializeToString()]})
     with scripted_server(described.SerializeToString()) as observed:
-        yield observed, Client(start_import(mesh, observed.port))
+        yield observed, Client(start_import(mesh, observed.port, *flags))
 
 
 def scripted(name: str, script: str, refusals: int = 0) -> dict[str, Any]:
@@ -265,6 +265,16 @@ def test_unprocessed_calls_are_sent_again(mesh: GatewayMesh) -> None:
         assert (outcome_of(ran), observed.attempts["exit"]) == (("UNKNOWN", "UNKNOWN", "connection_lost"), 1), "GOAWAY for a call that was processed"
         cancelled = [outcome_of(method.future(Note(), **scripted("cancel", "cancel"))) for method in (client.read, client.ask)]
         assert cancelled == [("UNKNOWN", "UNKNOWN", "connection_lost"), ("CANCELLED", "SERVICE_ERROR", "service_error")], "CANCELLED with and without a retry"
+
+
+def test_a_refused_call_is_sent_again_while_streams_fill_the_connections(mesh: GatewayMesh) -> None:
+    with import_scripted(mesh, "--limit", "import.connections=1") as (observed, client):
+        idle = [client.tail(Note(), **scripted("idle", "idle")) for _ in range(16)]
+        wait("the streams", lambda: observed.attempts["idle"] == len(idle))
+        client.ask(Note(), **scripted("refused", "reset", 1))
+        assert observed.attempts["refused"] == 2
+        for stream in idle:
+            stream.cancel()
 
 
 def test_faulty_replies_fail_only_their_own_call(mesh: GatewayMesh) -> None:

@@ -74,6 +74,14 @@ pub(super) struct Link {
     accepts_gzip: AtomicBool,
 }
 
+/// Decides which connections a request may use, also when it is sent again.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum RequestKind {
+    Streaming,
+    Unary,
+    HealthCheck,
+}
+
 /// `grpc.health.v1.HealthCheckResponse`.
 #[derive(Clone, Copy, Message)]
 struct Health {
@@ -152,19 +160,15 @@ impl Link {
     ///
     /// # Errors
     /// Fails with the outcome *not executed* if the server cannot be reached, or has no free stream.
-    pub(super) async fn reserve(&self) -> Result<Slot, Failure> {
-        self.reserve_in(&self.calls).await
-    }
-
-    /// Like [`reserve`](Self::reserve), for a call without streams.
-    pub(super) async fn reserve_unary(&self) -> Result<Slot, Failure> {
-        if !self.calls.is_full(&self.dialer) {
-            return self.reserve().await;
-        }
-        tokio::select! {
-            biased;
-            reserved = self.reserve() => reserved,
-            Ok(slot) = Box::pin(self.spare.reserve(&self.dialer)) => Ok(slot),
+    pub(super) async fn reserve(&self, kind: RequestKind) -> Result<Slot, Failure> {
+        match kind {
+            RequestKind::Unary if self.calls.is_full(&self.dialer) => tokio::select! {
+                biased;
+                reserved = self.reserve_in(&self.calls) => reserved,
+                Ok(slot) = Box::pin(self.spare.reserve(&self.dialer)) => Ok(slot),
+            },
+            RequestKind::Unary | RequestKind::Streaming => self.reserve_in(&self.calls).await,
+            RequestKind::HealthCheck => self.reserve_in(&self.checks).await,
         }
     }
 
@@ -173,13 +177,8 @@ impl Link {
     /// # Errors
     /// The outcome of the failure is *not executed* if the server has not processed the request, and
     /// *unknown* otherwise.
-    pub(super) async fn send(&self, request: Box<Request>) -> Result<Reply, Failure> {
-        self.send_on(self.reserve().await?, request).await
-    }
-
-    /// Like [`send`](Self::send), on a stream that is already reserved.
-    pub(super) async fn send_on(&self, slot: Slot, request: Box<Request>) -> Result<Reply, Failure> {
-        self.send_in(&self.calls, slot, request).await
+    pub(super) async fn send(&self, kind: RequestKind, request: Box<Request>) -> Result<Reply, Failure> {
+        self.send_on(self.reserve(kind).await?, kind, request).await
     }
 
     /// Makes the next call reconnect. Calls in flight keep their connection.
@@ -273,7 +272,7 @@ impl Link {
     async fn query_health(&self) -> Result<CancellationToken, Failure> {
         let path = "/grpc.health.v1.Health/Check";
         let request = self.request(path, HeaderMap::new(), Receiver::of([Bytes::new()]))?;
-        let reply = self.send_in(&self.checks, self.reserve_in(&self.checks).await?, request).await?;
+        let reply = self.send(RequestKind::HealthCheck, request).await?;
         match reply.single().await?.result {
             Ok(health) if Health::decode(&health[..]).is_ok_and(|health| health.status == NOT_SERVING) => {
                 return Err(self.unreachable("its health service says NOT_SERVING"));
@@ -286,7 +285,7 @@ impl Link {
         }
         // Connect in advance, because a call's deadline may be shorter than a handshake.
         if !self.calls.is_connected() {
-            self.reserve().await?;
+            self.reserve_in(&self.calls).await?;
         }
         Ok(self.reserve_in(&self.checks).await?.closed())
     }
@@ -303,10 +302,11 @@ impl Link {
         })
     }
 
-    async fn send_in(
+    /// Like [`send`](Self::send), on a stream that is already reserved.
+    pub(super) async fn send_on(
         &self,
-        pool: &Pool,
         mut slot: Slot,
+        kind: RequestKind,
         mut request: Box<Request>,
     ) -> Result<Reply, Failure> {
         let mut resends = 0;
@@ -331,7 +331,7 @@ impl Link {
             })
             .await;
             resends += 1;
-            slot = self.reserve_in(pool).await?;
+            slot = self.reserve(kind).await?;
         }
     }
 

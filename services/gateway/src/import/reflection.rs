@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{
     ImportError,
     descriptors::{FileSet, Files, IMPORTED_FILES_MAX, Selection},
-    link::Link,
+    link::{Link, RequestKind},
 };
 
 /// The paths of both reflection versions, which use the same messages.
@@ -108,7 +108,10 @@ pub(super) fn is_application(service: &str) -> bool {
 /// Sends one message, and returns the single reply.
 pub(super) async fn call(link: &Link, path: &str, message: Bytes) -> Result<Bytes, ImportError> {
     let calling = async {
-        link.send(link.request(path, HeaderMap::new(), Receiver::of([message]))?).await?.single().await
+        link.send(RequestKind::Streaming, link.request(path, HeaderMap::new(), Receiver::of([message]))?)
+            .await?
+            .single()
+            .await
     };
     let reply =
         calling.await.map_err(|failure: Failure| ImportError::Unreachable(failure.detail().to_owned()))?;

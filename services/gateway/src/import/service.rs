@@ -19,7 +19,7 @@ use super::{
     exchange::{Next, Reply, Request, UnaryReply},
     headers,
     json::Converter,
-    link::Link,
+    link::{Link, RequestKind},
     schema::Schema,
 };
 use crate::dispatch::details;
@@ -142,7 +142,7 @@ impl Download {
     /// stream is therefore returned after `wait` at the latest, and later headers become trailers.
     async fn start(self, slot: Slot, request: Box<Request>, wait: Duration, streams: OpenEnded) -> RawAnswer {
         let link = Arc::clone(&self.responses.service.link);
-        let mut replying = async move { link.send_on(slot, request).await }.boxed();
+        let mut replying = async move { link.send_on(slot, RequestKind::Streaming, request).await }.boxed();
         let mut metadata = None;
         if self.trailers.is_some()
             && let Ok(reply) = timeout(wait, &mut replying).await
@@ -241,7 +241,8 @@ impl RawService for ImportedService {
         let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
         let has_download = descriptor.is_server_streaming();
         let has_streams = has_download || descriptor.is_client_streaming();
-        let slot = if has_streams { self.link.reserve().await? } else { self.link.reserve_unary().await? };
+        let kind = if has_streams { RequestKind::Streaming } else { RequestKind::Unary };
+        let slot = self.link.reserve(kind).await?;
         // Send no deadline if the response is a stream: the mesh deadline covers only the start of the
         // response, but a gRPC deadline would also cover all its items.
         let headers = headers::for_request(cx, &call, cx.remaining().filter(|_| !has_download))?;
@@ -275,15 +276,16 @@ impl RawService for ImportedService {
             let download = Download { responses, changes, trailers: cx.stream_trailers() };
             return Ok(download.start(slot, request, wait, streams).await);
         }
-        let unary_reply = self.link.send_on(slot, request).and_then(Reply::single).await.map_err(|failure| {
-            // Report a timeout if the deadline has passed, because some servers reset an expired call without
-            // sending a status.
-            if cx.remaining() == Some(Duration::ZERO) {
-                Failure::new(failure.outcome(), Reason::DeadlineExceeded, "no answer before the deadline")
-            } else {
-                failure
-            }
-        });
+        let unary_reply =
+            self.link.send_on(slot, kind, request).and_then(Reply::single).await.map_err(|failure| {
+                // Report a timeout if the deadline has passed, because some servers reset an expired call without
+                // sending a status.
+                if cx.remaining() == Some(Duration::ZERO) {
+                    Failure::new(failure.outcome(), Reason::DeadlineExceeded, "no answer before the deadline")
+                } else {
+                    failure
+                }
+            });
         let UnaryReply { result, headers, trailers } = unary_reply?;
         let metadata = headers::response_metadata(&headers, &trailers);
         match result {
