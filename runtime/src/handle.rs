@@ -202,7 +202,7 @@ impl Node {
         self.inner().reauthorize();
     }
 
-    /// Replaces the rules set with [`authorize_by`](NodeBuilder::authorize_by), and [re-evaluates all
+    /// Replaces the rules set with [`authorize_by`](crate::NodeBuilder::authorize_by), and [re-evaluates all
     /// policies](Self::reauthorize). Other policies and per-service rules are unchanged.
     pub fn authorize_by(&self, rules: Rules) {
         self.inner().replace_rules(RuleSource::Program, &[rules]);

@@ -55,7 +55,10 @@ impl NodeInner {
             node: self.name().to_owned(),
             id: self.id().to_string(),
             mesh: credentials.mesh().to_owned(),
-            version: env!("CARGO_PKG_VERSION").to_owned(),
+            // Released programs compare this text, and must find nothing wrong during an upgrade.
+            version: concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"), ".0")
+                .to_owned(),
+            release: Some(env!("CARGO_PKG_VERSION").to_owned()),
             protocols: vec![format!("qmesh/{PROTOCOL}"), format!("gossip/{}", self.config().gossip.protocol)],
             incarnation: self.incarnation(),
             unix_ms: self.clock().now_ms(),

@@ -19,8 +19,11 @@ pub struct About {
     pub id: String,
     /// The name of the node's mesh.
     pub mesh: String,
-    /// The node's qmesh version.
+    /// The first version of qmesh in the node's series, such as `0.1.0`. `doctor` warns if nodes differ in it.
     pub version: String,
+    /// The node's exact version of qmesh. Nodes before 0.1.4 report none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<String>,
     /// The node-to-node protocols in use: `qmesh/1`, `gossip/chitchat`.
     pub protocols: Vec<String>,
     /// The node's incarnation, which increases with each start.

@@ -52,6 +52,7 @@ export interface About {
   id: string;
   mesh: string;
   version: string;
+  release?: string;
   protocols: string[];
   incarnation: number;
   up_ms: number;

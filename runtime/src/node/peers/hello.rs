@@ -48,7 +48,7 @@ const RELAYED: &str = "relayed";
 const PROOFS: &str = "proofs";
 /// A node with this feature knows every condition of a trace filter, and the queries for logs and history.
 const SEARCH: &str = "search";
-/// A node with this feature reads compressed gossip.
+/// A node with this feature reads compressed gossip. Pulses are never compressed.
 const ZSTD: &str = "zstd";
 
 /// A session whose peer has sent its hello, with the control channel.
@@ -186,7 +186,7 @@ async fn read_hello(frames: &mut Frames) -> Result<Hello, HelloError> {
 pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
     let features = |protocol| {
         let fixed = [QUESTIONS, KEYS, KEY_QUESTIONS, IDLE_CLOSE, RELAYED, PROOFS, SEARCH];
-        let zstd = (protocol == GossipProtocol::Chitchat).then_some(ZSTD);
+        let zstd = (protocol != GossipProtocol::Pulse).then_some(ZSTD);
         [format!("{GOSSIP}{protocol}")].into_iter().chain(fixed.into_iter().chain(zstd).map(str::to_owned))
     };
     let issues = own.issues.into_iter().flat_map(|signer| [ISSUES.to_owned(), format!("{ISSUES}/{signer}")]);

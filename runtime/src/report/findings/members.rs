@@ -165,19 +165,13 @@ pub(super) fn duplicate_names(mesh_reports: &MeshReports) -> Vec<Finding> {
     duplicates.map(finding).collect()
 }
 
-/// Releases that differ only in their last number are compatible, and scripts run `doctor` between the steps of an upgrade.
 pub(super) fn versions(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut grouped: VecMap<String, Vec<&str>> = VecMap::new();
     for (node, about) in &mesh_reports.by_node {
         let version_label = format!("{} ({})", about.version, about.protocols.join(", "));
         grouped.entry(version_label).or_default().push(node);
     }
-    let mut series = mesh_reports
-        .by_node
-        .values()
-        .map(|about| (about.version.rsplit_once('.').map(|(series, _patch)| series), &about.protocols));
-    let first = series.next();
-    if series.all(|other| Some(other) == first) {
+    if grouped.len() < 2 {
         return Vec::new();
     }
     let descriptions: Vec<_> =

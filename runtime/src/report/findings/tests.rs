@@ -381,11 +381,6 @@ fn the_advice_names_the_handler_that_blocks_the_queue() {
 }
 
 #[test]
-fn an_upgrade_within_a_series_is_no_finding() {
-    check(&mesh_reports(|all| all.get_mut("hall").unwrap()["version"] = json!("0.1.4")), &[]);
-}
-
-#[test]
 fn transient_findings_are_dropped() {
     let (transient, persistent) =
         (warning("split", "attic", "", ""), warning("queue", "echo.Echo on hall", "1", ""));

@@ -174,7 +174,8 @@ fn paths(diagnosis: &Diagnosis) -> Vec<SessionPath<'_>> {
 fn versions(diagnosis: &Diagnosis) -> BTreeMap<&str, Vec<&str>> {
     let mut versions = BTreeMap::<_, Vec<_>>::new();
     for (node, about) in &diagnosis.nodes {
-        versions.entry(about.version.as_str()).or_default().push(node.as_str());
+        let version = about.release.as_ref().unwrap_or(&about.version);
+        versions.entry(version.as_str()).or_default().push(node.as_str());
     }
     versions
 }
