@@ -11,6 +11,8 @@
   const LENGTH_NORMALIZATION = 0.75;
   // A title is a section's heading. Every section's breadcrumbs have the page's name from SUMMARY.md.
   const FIELD_WEIGHTS = { title: 5, breadcrumbs: 1, body: 1 };
+  // A keyword counts like this many occurrences in the page's first section.
+  const KEYWORD_WEIGHT = 20;
   // The part of a page's score that comes from its best section, which has the words close together.
   const SECTION_WEIGHT = 0.3;
   const FOR_CONTRIBUTORS = /^(protocol\/|develop\/|repository\/[A-Z])/;
@@ -22,6 +24,13 @@
     counts.set(key, (counts.get(key) ?? 0) + amount);
   }
 
+  /** The first section of each page that has a term among its keywords. */
+  function sectionsWithKeyword(index, term) {
+    const hasTerm = (keywords) => index.pipeline.run(elasticlunr.tokenizer(keywords)).includes(term);
+    const pages = Object.keys(window.pageKeywords).filter((page) => hasTerm(window.pageKeywords[page]));
+    return pages.map((page) => String(window.search.doc_urls.findIndex((url) => url.startsWith(`${page}.html`))));
+  }
+
   /** The weighted number of times that a term occurs in each group of sections. */
   function frequencies(index, term, groupOf) {
     const counts = new Map();
@@ -30,6 +39,9 @@
       for (const [section, { tf }] of Object.entries(index.index[field].getDocs(term))) {
         add(counts, groupOf(section), weight * tf * tf);
       }
+    }
+    for (const section of sectionsWithKeyword(index, term)) {
+      add(counts, groupOf(section), KEYWORD_WEIGHT);
     }
     return counts;
   }
@@ -70,8 +82,14 @@
       return (ofSection + ofPage) * (FOR_CONTRIBUTORS.test(page) ? CONTRIBUTOR_WEIGHT : 1);
     };
 
+    const results = searchSections.call(this, query, options);
+    for (const ref of terms.flatMap((term) => sectionsWithKeyword(this, term))) {
+      if (!results.some((result) => result.ref === ref)) {
+        results.push({ ref, score: 0, doc: this.documentStore.getDoc(ref) });
+      }
+    }
     // The sort is stable, so sections that match only the beginning of a word keep mdBook's order.
-    const results = searchSections.call(this, query, options).sort((a, b) => score(b) - score(a));
+    results.sort((a, b) => score(b) - score(a));
     const best = new Map();
     const others = [];
     for (const result of results) {

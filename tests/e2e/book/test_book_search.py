@@ -85,6 +85,15 @@ def test_a_term_of_the_protocol_finds_its_page(front_page: Page) -> None:
     assert "protocol/identity" in search(front_page, "succession certificate")[:3]
 
 
+def test_a_keyword_finds_a_page_that_lacks_the_word(front_page: Page) -> None:
+    assert search(front_page, "circuit breaker")[0] == "guides/balancing"
+
+
+def test_each_list_of_keywords_belongs_to_a_page(front_page: Page) -> None:
+    pages = front_page.evaluate("Object.keys(window.pageKeywords)")
+    assert [page for page in pages if not (BOOK / f"{page}.html").is_file()] == []
+
+
 def test_the_beginning_of_a_word_finds_its_page(front_page: Page) -> None:
     assert "interop/graphql" in search(front_page, "graphq")[:3]
 
