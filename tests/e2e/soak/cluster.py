@@ -1,4 +1,4 @@
-"""Five hosts with their nodes, and PostgreSQL on the router between them."""
+"""Five hosts with their nodes, PostgreSQL on the router between them, and the servers of the shards."""
 
 import itertools
 import json
@@ -7,9 +7,11 @@ import shutil
 import subprocess
 import sys
 import urllib.request
+from pathlib import Path
 from typing import Any
 
 from e2e.soak.ledger import output, reporting
+from e2e.soak.shards import Shards
 from e2e.support import links
 from e2e.support.hosts import FOLDER, Host, run_line, wait
 from e2e.support.paths import ROOT
@@ -17,6 +19,9 @@ from e2e.support.processes import run, spawn, stop
 
 DATABASE = f"postgres://mail@db.example/mail?sslmode=verify-full&sslrootcert={FOLDER}/ca.pem"
 GATEWAY_PORT, FORWARDED_PORT = 8080, 8081
+WEB_HOST = "web.mesh"
+POLICY = Path(__file__).with_name("policy.toml")
+ROUTES = Path(__file__).with_name("routes.toml")
 # How long the mesh remembers ended runs, replies and message ids. Their defaults would outlast the soak.
 RETENTION_MINUTES = 3
 # The hosts and the command of each kind of node. `released` is the old binary until the upgrade.
@@ -26,10 +31,14 @@ NODES = {
     "post": ("be", f"released mailbox serve --postgres {DATABASE} --owner *=* --trust-gateway node/front-* --deduplication {RETENTION_MINUTES}m"),
     "maps": ("ad", "released map serve"),
     "echo": ("de", "released serve echo.Echo"),
-    "web": ("bd", f"qmesh expose http://127.0.0.1:8000 --as web -- {sys.executable} -m e2e.soak.web_server"),
-    "forward": ("a", f"qmesh forward web --port {FORWARDED_PORT}"),
+    "web": ("bd", f"released expose http://127.0.0.1:8000 --as web -- {sys.executable} -m e2e.soak.web_server"),
+    "forward": ("a", f"released forward web --port {FORWARDED_PORT}"),
     "worker": ("de", f"{sys.executable} -m e2e.soak.python_worker"),
 }
+# The flags that a kind of node gains with its upgrade.
+NEW_FLAGS = {"front": f"--gateway-http web={WEB_HOST}", "web": f"--routes {ROUTES}"}
+# These hosts get a Python bank after the upgrade.
+BANK_HOSTS = "bd"
 PORTS = itertools.count(4000)
 # The gateways start first.
 SEEDS = "10.0.1.2:4000,10.0.3.2:4001"
@@ -38,13 +47,14 @@ SEEDS = "10.0.1.2:4000,10.0.3.2:4001"
 class Node:
     """A program with a node. Its `folder` has its certificate files, unless its host has the CA."""
 
-    def __init__(self, name: str, host: Host, command: str) -> None:
+    def __init__(self, name: str, host: Host, command: str, store: str) -> None:
+        self.store = store
         self.name, self.host, self.command, self.port = name, host, command, next(PORTS)
         self.folder, self.metrics_addr = FOLDER / host.name / name, f"{host.ip}:{self.port + 1000}"
         self.start()
 
     def start(self) -> None:
-        settings = {"NAME": self.name, "LISTEN": f"{self.host.ip}:{self.port}", "METRICS": self.metrics_addr, "SEED": SEEDS, "STATE_STORE": DATABASE}
+        settings = {"NAME": self.name, "LISTEN": f"{self.host.ip}:{self.port}", "METRICS": self.metrics_addr, "SEED": SEEDS, "STATE_STORE": self.store}
         if self.folder.exists():
             settings["CERT"] = f"{self.name}/{self.name}.pem"
         environment = os.environ | {f"QMESH_{name}": value for name, value in settings.items()}
@@ -84,6 +94,7 @@ class Cluster:
         run_line("sysctl -qw net.ipv4.conf.delay.accept_local=1")  # For the packets of the database.
         postgres = spawn(output() / "postgres.log", "bash", ROOT / "tests/e2e/manual/postgres.sh", "10.0.1.1")
         assert postgres.wait() == 0, "PostgreSQL does not start; see postgres.log"
+        self.shards = Shards()
         (FOLDER / "released").symlink_to(os.environ["SOAK_RELEASED"])
         os.environ.update(PATH=f"{os.environ['PATH']}:{FOLDER}", PGPASSWORD="change me", QMESH_BINARY=str(shutil.which("qmesh")), no_proxy="*")
         self.hosts["a"].run("released ca init --mesh soak")
@@ -92,10 +103,10 @@ class Cluster:
                 self.add(f"{kind}-{host}", host, command)
         self.add("clock-blue", "b", "qmesh serve clock.Clock --service-version 0")
 
-    def add(self, name: str, host: str, command: str) -> None:
+    def add(self, name: str, host: str, command: str, store: str = DATABASE) -> None:
         if host != "a" and not (FOLDER / host / name).exists():
             self.hosts["a"].ask(f"ca issue {name} --out {FOLDER / host / name}")
-        self.nodes[name] = Node(name, self.hosts[host], command)
+        self.nodes[name] = Node(name, self.hosts[host], command, store)
 
     def attempt(self, line: str) -> subprocess.CompletedProcess[str]:
         """Runs a `qmesh` command that may fail."""

@@ -6,6 +6,10 @@
 | `effect` | a workload | an effect that was found |
 | `failure` | a workload | the error of one attempt |
 | `gap` | a workload | a notice that messages may be missing |
+| `start` | a workload that begins after the upgrade | none |
+| `step` | a workload | a run, and the idempotency key with which its step was executed |
+| `backup` | `written` or `refused` | its duration and hold, or the error |
+| `resumption` | `shards` | the seconds from a new primary with a standby to a write on each shard |
 | `sample` | a resource | its amount, by owner |
 | `action` | a fault or an operator's task | its duration in seconds |
 | `dropped` | `packets` | their number, during the action that is recorded next |

@@ -1,22 +1,60 @@
 """What an operator does to the running mesh."""
 
 import itertools
-import signal
+import sys
 import time
 
-from e2e.soak.cluster import Cluster, Node
-from e2e.soak.ledger import reporting
+from e2e.soak import backups
+from e2e.soak.cluster import BANK_HOSTS, NEW_FLAGS, POLICY, Cluster, Node
+from e2e.soak.ledger import record, reporting
+from e2e.soak.shards import DATABASES
 from e2e.support.hosts import wait
 
 VERSIONS = itertools.count(1)
 PROMOTED, ABORTED = 0, 8
+# How long the primary stays dead before the promotion.
+DETECTION_SECONDS = 3
 
 
 def upgrade(node: Node) -> None:
     with reporting("upgrade"):
         node.stop()
-    node.command = node.command.replace("released", "qmesh", 1)
+    command, separator, server = node.command.replace("released", "qmesh", 1).partition(" -- ")
+    flags = NEW_FLAGS.get(node.name.rpartition("-")[0], "")
+    node.command = f"{command} {flags}{separator}{server}"
     node.start()
+
+
+def extension(cluster: Cluster) -> None:
+    """Starts what the released version lacks: a rule for a route, and Python workflows on shards."""
+    cluster.hosts["a"].ask(f"policy apply {POLICY}")
+    # Under access rules, a node withholds the log records of its services unless it shows causes.
+    command = f"env QMESH_TRACE_CAUSES=true {sys.executable} -m e2e.soak.python_bank"
+    for host in BANK_HOSTS:
+        cluster.add(f"bank-{host}", host, command, cluster.shards.url)
+
+
+def failover(cluster: Cluster) -> None:
+    """Kills the primary of the shards, promotes its standby, and rebuilds it as the new standby."""
+    shards = cluster.shards
+    accounts = []
+    for database in DATABASES:
+        stored = shards.primary.keys(database, "soak.Account")
+        assert stored, f"{database} has no account"
+        # The audit of the payments counts the bookings of their accounts.
+        accounts.append(next(key for key in stored if key.isdigit()))
+    with backups.meanwhile(cluster):
+        with shards.lock:
+            shards.kill_primary()
+            time.sleep(DETECTION_SECONDS)
+            shards.promote_standby()
+            shards.create_standby()
+
+        def writes() -> bool:
+            calls = (f'call soak.Account/book {{"cents":0}} --by-key {account}' for account in accounts)
+            return all(cluster.attempt(call).returncode == 0 for call in calls)
+
+        record("resumption", "shards", round(wait("each shard confirms a write", writes), 1))
 
 
 def crash(node: Node) -> None:
@@ -46,12 +84,10 @@ def rollout(cluster: Cluster) -> bool:
 
 
 def renewal(cluster: Cluster) -> None:
-    """Renews the certificate files. Only the released version needs a signal."""
+    """Renews the certificate files. The nodes notice that without a signal."""
     before = expiries([node for node in cluster.nodes.values() if node.folder.exists()])
     for node in before:
         cluster.hosts["a"].ask(f"ca issue {node.name} --renew --out {node.folder}")
-        if node.command.startswith("released"):
-            node.process.send_signal(signal.SIGHUP)
     await_renewals(before)
 
 

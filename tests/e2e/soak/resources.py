@@ -4,13 +4,17 @@ import contextlib
 import os
 import re
 from collections import Counter, defaultdict
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from e2e.soak.cluster import RETENTION_MINUTES, Cluster, sql
 from e2e.soak.ledger import record
+from e2e.soak.shards import DATABASES
 from e2e.support.hosts import FOLDER
 
 Amounts = dict[str, Counter[str]]
+Query = Callable[[str], list[list[str]]]
 
 
 def sample(cluster: Cluster) -> None:
@@ -26,12 +30,29 @@ def sample(cluster: Cluster) -> None:
     for node in list(cluster.nodes.values()):
         if tasks := node.metrics().get("qmesh_tasks"):
             amounts["tasks"][node.name] = int(tasks)
-    tables = [table for (table,) in sql("SELECT relname FROM pg_stat_user_tables")]
-    for table, rows, size in sql(" UNION ".join(f"SELECT '{table}', count(*), pg_total_relation_size('{table}') FROM {table}" for table in tables)):
-        amounts["rows"][table], amounts["table bytes"][table] = int(rows), int(size)
-    amounts["connections"]["postgres"] = int(sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'mail'")[0][0])
+    for database, query in databases(cluster).items():
+        measure_database(database, query, amounts)
     for resource, by_owner in amounts.items():
         record("sample", resource, by_owner)
+
+
+def databases(cluster: Cluster) -> dict[str, Query]:
+    """The main database, and the shards once the banks have created their tables."""
+    queries: dict[str, Query] = {"mail": sql}
+    for database in DATABASES:
+        query = partial(cluster.shards.sql, database)
+        if query("SELECT 1 FROM pg_tables WHERE tablename = 'qmesh_replies'"):
+            queries[database] = query
+    return queries
+
+
+def measure_database(database: str, query: Query, amounts: Amounts) -> None:
+    tables = [table for (table,) in query("SELECT relname FROM pg_stat_user_tables")]
+    for table, rows, size in query(" UNION ".join(f"SELECT '{table}', count(*), pg_total_relation_size('{table}') FROM {table}" for table in tables)):
+        amounts["rows"][f"{database}.{table}"] = int(rows)
+        amounts["table bytes"][f"{database}.{table}"] = int(size)
+    connections = query(f"SELECT count(*) FROM pg_stat_activity WHERE usename = 'mail' AND datname = '{database}'")
+    amounts["connections"][database] = int(connections[0][0])
 
 
 def measure(process: Path, amounts: Amounts) -> None:
@@ -43,10 +64,12 @@ def measure(process: Path, amounts: Amounts) -> None:
         amounts["descriptors"][owner] += len(os.listdir(process / "fd"))
 
 
-def age_replies() -> None:
+def age_replies(cluster: Cluster) -> None:
     """Backdates the replies that are older than the soak's retention, which the nodes must then delete.
 
     They expire after one day or after seven, and no setting changes that.
     """
     ages = (f"extract(epoch FROM now()) / 60 + {days * 1440} - expires / 60000.0" for days in (1, 7))
-    sql("UPDATE qmesh_replies SET expires = 1 WHERE " + " OR ".join(f"{age} BETWEEN {RETENTION_MINUTES} AND 60" for age in ages))
+    condition = " OR ".join(f"{age} BETWEEN {RETENTION_MINUTES} AND 60" for age in ages)
+    for query in databases(cluster).values():
+        query(f"UPDATE qmesh_replies SET expires = 1 WHERE {condition}")

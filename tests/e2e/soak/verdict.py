@@ -14,6 +14,12 @@ from e2e.soak.ledger import Entry, Ledger
 STALL_MAX = 90
 # The seconds from a lost publication's confirmation to the notice of the gap, which may overtake it.
 NOTICE_MIN, NOTICE_MAX = -2, 30
+# The longest time from a new primary to a write on each shard, as in tests/e2e/failover/test_patroni.py.
+RESUMPTION_MAX = 15
+# The share of a workload's attempts that may fail, although one host after another has faults.
+ERROR_BUDGETS = {"routes": 0.05}
+# A run that lacks one of these has not tested it.
+OPERATIONS = ("upgrade", "extension", "crash", "failover", "rotation", "renewal", "rollout", "backup", "logs", "history", "restore")
 # In a shorter steady phase, buffers and retention windows are still filling.
 STEADY_MIN = 30 * 60
 # A resource may grow by this fraction, plus its noise. That of the files covers the last 16 rollouts, which each node stores.
@@ -27,6 +33,10 @@ def judge(folder: Path) -> None:
     print(", ".join(f"{count} {name}" for name, count in Counter(entry.subject for entry in ledger.select("action")).items()))
     findings = [f"{entry.subject} at {entry.time:.0f} s: {entry.value}" for entry in ledger.select("finding")]
     findings += ineffective_faults(ledger)
+    findings += [f"no {operation} was done" for operation in OPERATIONS if not ledger.select("action", operation)]
+    findings += slow_failovers(ledger)
+    findings += spent_budgets(ledger)
+    print(f"backups: {len(ledger.select('backup', 'written'))} written, {len(ledger.select('backup', 'refused'))} refused")
     for workload in ledger.workloads:
         findings += [f"{workload}: {finding}" for finding in (*exactly_once(ledger, workload), *progress(ledger, workload))]
     if ledger.phases["calm"] - ledger.phases["steady"] < STEADY_MIN:
@@ -46,6 +56,21 @@ def ineffective_faults(ledger: Ledger) -> list[str]:
         if entry.kind == "dropped":
             dropped[action.subject] += entry.value
     return [f"{fault} has never dropped a packet" for fault, packets in dropped.items() if not packets]
+
+
+def slow_failovers(ledger: Ledger) -> Iterator[str]:
+    for entry in ledger.select("resumption"):
+        print(f"failover: writes resume after {entry.value} s")
+        if entry.value > RESUMPTION_MAX:
+            yield f"failover at {entry.time:.0f} s: writes resume only after {entry.value} s"
+
+
+def spent_budgets(ledger: Ledger) -> Iterator[str]:
+    for workload, budget in ERROR_BUDGETS.items():
+        failed = len(ledger.select("failure", workload))
+        attempts = failed + len(ledger.select("confirmed", workload))
+        if failed > budget * attempts:
+            yield f"{workload}: {failed} of {attempts} attempts have failed, which is over {budget:.0%}"
 
 
 def exactly_once(ledger: Ledger, workload: str) -> Iterator[str]:
@@ -79,7 +104,8 @@ def progress(ledger: Ledger, workload: str) -> Iterator[str]:
     times: dict[str, list[float]] = {}
     for entry in ledger.select("confirmed", workload):
         times.setdefault(entry.value[0], []).append(entry.time)
-    pauses = (pair for own in times.values() or [[]] for pair in itertools.pairwise([0, *own, ledger.phases["end"]]))
+    began = next((entry.time for entry in ledger.select("start", workload)), 0)
+    pauses = (pair for own in times.values() or [[]] for pair in itertools.pairwise([began, *own, ledger.phases["end"]]))
     stall, start = max((after - before, before) for before, after in pauses)
     print(f"longest stall {stall:.0f} s")
     if stall > STALL_MAX or not times:
