@@ -28,8 +28,6 @@ SERVICES = {
 # The manual says to repeat a backup during which a mailbox instance takes over messages.
 ATTEMPTS = 3
 NO_NODE_REACHABLE = 3
-# Nothing is missing then, but the snapshots would not show one instant.
-BROKEN_HOLD = "an instance has started or committed during the backup"
 
 
 def latest() -> Path:
@@ -84,6 +82,6 @@ def attempt(cluster: Cluster) -> bool:
 
 def is_explained(cluster: Cluster, errors: str) -> bool:
     error = json.loads(errors.splitlines()[-1])["error"]
-    if error["exit"] == NO_NODE_REACHABLE or error["message"] == BROKEN_HOLD:
+    if error["exit"] == NO_NODE_REACHABLE:
         return True
     return any(name in error["message"] for name in (*cluster.nodes, *SERVICES, "mailbox"))

@@ -150,11 +150,12 @@ impl Instances {
         Ok(())
     }
 
-    /// Whether the directory still lists the same instances.
-    pub(crate) async fn are_unchanged(&mut self) -> anyhow::Result<bool> {
-        Ok(self.entry.services().await?.iter().all(|ServiceInfo { name, nodes, .. }| {
-            let known = name.strip_prefix(STATE_PREFIX).and_then(|service| self.services.get(service));
-            known.is_none_or(|known| nodes.iter().all(|node| known.contains(node)))
+    /// An instance that has joined the directory since the connections were made, as `SERVICE on NODE`.
+    pub(crate) async fn find_new(&mut self) -> anyhow::Result<Option<String>> {
+        Ok(self.entry.services().await?.iter().find_map(|ServiceInfo { name, nodes, .. }| {
+            let (service, known) = self.services.get_key_value(name.strip_prefix(STATE_PREFIX)?)?;
+            let node = nodes.iter().find(|node| !known.contains(node))?;
+            Some(format!("{service} on {node}"))
         }))
     }
 
@@ -179,19 +180,24 @@ impl Instances {
         Ok(())
     }
 
-    /// Holds back or releases the commits of all instances. Two equal results prove that none has committed
-    /// between them.
-    pub(crate) async fn hold(&mut self, is_held: bool) -> anyhow::Result<Vec<Vec<Value>>> {
+    /// Holds back or releases the commits of all instances. Returns the commit count of each `SERVICE on NODE`.
+    /// Two equal counts prove that the instance has not committed between them.
+    pub(crate) async fn hold(&mut self, is_held: bool) -> anyhow::Result<BTreeMap<String, Value>> {
         let services = &self.services;
         let nodes = self.connections.iter_mut().map(async |(node, connection)| {
             let mut commits = Vec::new();
             for (service, _) in services.iter().filter(|(_, nodes)| nodes.contains(node)) {
-                let held = connection.of(service).call("hold", json!({ "is_held": is_held })).await;
-                commits.push(held.with_context(|| format!("{service} on {node}"))?);
+                let instance = format!("{service} on {node}");
+                let count = connection.of(service).call("hold", json!({ "is_held": is_held })).await;
+                commits.push((instance.clone(), count.context(instance)?));
             }
-            Ok(commits)
+            anyhow::Ok(commits)
         });
-        join_all(nodes).await.into_iter().collect()
+        let mut commits = BTreeMap::new();
+        for of_node in join_all(nodes).await {
+            commits.extend(of_node?);
+        }
+        Ok(commits)
     }
 
     pub(crate) async fn close(self) {

@@ -82,8 +82,7 @@ pub(crate) async fn export_at_one_instant(
             )
             .hint(hint)
         })??;
-        let changed = Problem::new(Exit::Failed, "an instance has started or committed during the backup");
-        anyhow::ensure!(before == after && instances.are_unchanged().await?, changed.hint("try again"));
+        require_no_commit(instances, &before, &after).await?;
         Ok(held)
     };
     let exported = tokio::try_join!(try_join_all(exports), holding);
@@ -94,6 +93,24 @@ pub(crate) async fn export_at_one_instant(
     }
     let (trailers, held) = exported?;
     Ok(Exported { trailers: BTreeMap::from_iter(trailers), held })
+}
+
+/// Fails if the snapshots may show different instants. `before` and `after` are results of [`Instances::hold`].
+async fn require_no_commit(
+    instances: &mut Instances,
+    before: &BTreeMap<String, Value>,
+    after: &BTreeMap<String, Value>,
+) -> anyhow::Result<()> {
+    if let Some((instance, _)) = before.iter().find(|(instance, count)| after.get(*instance) != Some(count)) {
+        let problem = Problem::new(Exit::Failed, format!("{instance} has committed during the backup"));
+        let hint = "try again; a hold expires while a node is slow to answer, which `qmesh doctor` reports";
+        return Err(problem.hint(hint).into());
+    }
+    if let Some(instance) = instances.find_new().await? {
+        let problem = Problem::new(Exit::Failed, format!("{instance} has started during the backup"));
+        return Err(problem.hint("try again").into());
+    }
+    Ok(())
 }
 
 pub(super) async fn start_export(node: &mut Connection) -> anyhow::Result<Receiver<Value>> {
