@@ -161,8 +161,6 @@ async fn with_json_output_the_log_is_json_unless_a_setting_says_otherwise() {
     let host = Host::new();
     let serve = ["serve", "echo.Echo", "--log=debug", "-o", "json"];
     let mut json_node = host.spawn(&[&serve[..], &["--name=json"]].concat());
-    let line = json_node.wait_for_stderr("DEBUG").await;
-    assert_eq!(json_lines(&line)[0]["level"], "DEBUG");
     json_node.wait_for_stdout("addresses").await;
 
     let call = ["call", "echo.Echo/Fail", r#"{"reason":"a test"}"#, "-o", "json"];
@@ -170,6 +168,9 @@ async fn with_json_output_the_log_is_json_unless_a_setting_says_otherwise() {
     let lines = json_lines(&run.stderr);
     assert!(lines.iter().any(|line| line["level"] == "DEBUG"), "{run:?}");
     assert_eq!(lines.last().unwrap()["error"]["exit"], 4, "{run:?}");
+    // A lone node may log nothing at this level until its first handshake.
+    let line = json_node.wait_for_stderr("DEBUG").await;
+    assert_eq!(json_lines(&line)[0]["level"], "DEBUG");
 
     let mut text_node = host.spawn(&[&serve[..], &["--name=text", "--log-format=text"]].concat());
     let line = text_node.wait_for_stderr("DEBUG").await;
