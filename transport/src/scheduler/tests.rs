@@ -162,3 +162,20 @@ fn a_panic_of_the_watchdog_reaches_all_supervisors_and_they_restart_it() {
         }
     });
 }
+
+#[test]
+fn a_worker_that_blocks_after_an_idle_period_stalls_no_task() {
+    let runtime = runtime(2);
+    let ((wake, woken), (report, reports)) = (oneshot::channel(), mpsc::sync_channel(1));
+    let blocker = runtime.spawn(async move {
+        woken.await.unwrap();
+        reports.recv_timeout(STALLED)
+    });
+    spawn(&runtime, async move {
+        tokio::time::sleep(2 * watchdog::IDLE_AFTER_CHECKS * watchdog::CHECK_EVERY).await;
+        wake.send(()).unwrap();
+        yield_now().await;
+        report.send(()).unwrap();
+    });
+    assert_eq!(runtime.block_on(blocker).unwrap(), Ok(()));
+}

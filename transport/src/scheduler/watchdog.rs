@@ -18,7 +18,12 @@ use super::{Scheduler, task::Task};
 use crate::panic_message;
 
 /// How often the watchdog checks for a blocked worker. Sessions continue after at most twice this time.
-const CHECK_EVERY: Duration = Duration::from_millis(50);
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(50);
+/// A runtime is idle after this many checks in a row have found all its workers parked.
+pub(super) const IDLE_AFTER_CHECKS: u32 = 20;
+/// How often an idle runtime is checked. At the usual rate, the checks would cause half of its wake-ups. Sessions
+/// continue after at most this time, because the first running worker already counts as blocked.
+const IDLE_CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// A worker's counters. They change when it parks or unparks, and after every few dozen tasks.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -73,8 +78,10 @@ fn watch_or_report(scheduler: &Weak<Scheduler>) {
 
 fn watch(scheduler: &Weak<Scheduler>) {
     let (mut before, mut polled_before) = (Vec::new(), Vec::<Arc<Task>>::new());
+    let mut parked_checks = 0_u32;
     loop {
-        thread::sleep(CHECK_EVERY);
+        let was_idle = parked_checks >= IDLE_AFTER_CHECKS;
+        thread::sleep(if was_idle { IDLE_CHECK_EVERY } else { CHECK_EVERY });
         let Some(scheduler) = scheduler.upgrade() else { return };
         let now = Progress::of_workers(&scheduler.runtime.metrics());
         let mut queue = scheduler.queue.lock();
@@ -83,10 +90,13 @@ fn watch(scheduler: &Weak<Scheduler>) {
         let (polled, is_stuck) = (std::mem::take(&mut queue.polled), queue.has_work() && !queue.is_served());
         drop(queue);
         polled.iter().for_each(|task| task.forget_polled());
-        let is_blocked = now.iter().zip(&before).any(|(now, before)| !now.is_parked && now == before);
+        let is_running = now.iter().any(|worker| !worker.is_parked);
+        parked_checks = if is_running { 0 } else { parked_checks.saturating_add(1) };
+        let is_blocked = (was_idle && is_running)
+            || now.iter().zip(&before).any(|(now, before)| !now.is_parked && now == before);
         if is_blocked {
             // A task that yielded on the blocked worker was polled shortly before the worker blocked.
-            polled_before.iter().for_each(Task::wake_by_ref);
+            (if was_idle { &polled } else { &polled_before }).iter().for_each(Task::wake_by_ref);
         }
         if is_blocked || is_stuck {
             // Spawning from this thread wakes a worker, which then takes over polling for I/O.
