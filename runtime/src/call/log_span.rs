@@ -8,7 +8,6 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use futures_util::{Stream, StreamExt as _, stream};
 use tracing::{
     Instrument as _, Level, Span, error_span, instrument::Instrumented, level_filters::LevelFilter,
 };
@@ -123,15 +122,6 @@ impl LogSpan {
     /// Instruments `work` with the span.
     pub(crate) fn around<F: Future>(self, work: F) -> Instrumented<F> {
         work.instrument(self.0)
-    }
-
-    /// Wraps a stream so that it is polled within the span.
-    pub(crate) fn around_stream<T: 'static>(
-        self,
-        items: impl Stream<Item = T> + Send + 'static,
-    ) -> impl Stream<Item = T> + Send + 'static {
-        let mut items = items.boxed();
-        stream::poll_fn(move |cx| self.run(|| items.as_mut().poll_next(cx)))
     }
 }
 

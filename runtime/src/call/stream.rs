@@ -100,7 +100,8 @@ struct StreamEnd {
 
 enum Source<T> {
     Queue(mpsc::Receiver<T>, Arc<StreamEnd>),
-    Stream(BoxStream<'static, Result<T, Failure>>),
+    /// A stream, and the span in which it is polled.
+    Stream(BoxStream<'static, Result<T, Failure>>, Option<Box<LogSpan>>),
 }
 
 impl<T: Send + 'static> Sender<T> {
@@ -175,15 +176,21 @@ impl<T: Send + 'static> Receiver<T> {
     /// If a handler creates the receiver, the stream logs within the span of the handler's call.
     pub fn from_stream(items: impl Stream<Item = Result<T, Failure>> + Send + 'static) -> Self {
         let log_span = inherited::handler().map(|_handler| LogSpan::current());
-        let items = match log_span.filter(|span| !span.is_empty()) {
-            Some(span) => span.around_stream(items).boxed(),
-            None => items.boxed(),
-        };
-        Self::of_source(items)
+        let log_span = log_span.filter(|span| !span.is_empty()).map(Box::new);
+        Self { source: Source::Stream(items.boxed(), log_span), end_result: None, on_end: OnEnd::default() }
     }
 
     pub(crate) fn of_source(items: BoxStream<'static, Result<T, Failure>>) -> Self {
-        Self { source: Source::Stream(items), end_result: None, on_end: OnEnd::default() }
+        Self { source: Source::Stream(items, None), end_result: None, on_end: OnEnd::default() }
+    }
+
+    /// Removes the span in which each item is polled. A reader of many items enters it once for all of them,
+    /// because entering takes as long as encoding a small item.
+    pub(crate) fn take_log_span(&mut self) -> LogSpan {
+        match &mut self.source {
+            Source::Stream(_, log_span) => log_span.take().map_or_else(LogSpan::empty, |span| *span),
+            Source::Queue(..) => LogSpan::empty(),
+        }
     }
 
     /// Creates a stream that yields the given items and then completes.
@@ -221,11 +228,17 @@ impl<T: Send + 'static> Receiver<T> {
                 Some(item) => return Poll::Ready(Ok(Some(item))),
                 None => end.abort_reason.get().cloned().map_or(Ok(()), Err),
             },
-            Source::Stream(items) => match ready!(items.as_mut().poll_next(cx)) {
-                Some(Ok(item)) => return Poll::Ready(Ok(Some(item))),
-                Some(Err(failure)) => Err(failure),
-                None => Ok(()),
-            },
+            Source::Stream(items, log_span) => {
+                let polled = match log_span {
+                    Some(span) => span.run(|| items.as_mut().poll_next(cx)),
+                    None => items.as_mut().poll_next(cx),
+                };
+                match ready!(polled) {
+                    Some(Ok(item)) => return Poll::Ready(Ok(Some(item))),
+                    Some(Err(failure)) => Err(failure),
+                    None => Ok(()),
+                }
+            }
         };
         self.end_result = Some(end_result.clone());
         self.on_end.run(end_result.as_ref().err());

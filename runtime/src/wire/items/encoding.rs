@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    call::{Failure, Reason, stream::Receiver},
+    call::{Failure, LogSpan, Reason, stream::Receiver},
     codec::{Codec, EncodeError, Encoder, OFFLOAD_BYTES, Role},
     task::{self, Offloaded},
     wire::{
@@ -44,12 +44,22 @@ pub(crate) struct ItemFrames {
 
 /// Encodes the items of `receiver`. Each may have `limit` bytes at most.
 pub(crate) fn outgoing<T: Serialize + DeserializeOwned + Send + 'static>(
-    receiver: Receiver<T>,
+    mut receiver: Receiver<T>,
     codec: Codec,
     limit: usize,
 ) -> Box<dyn Outgoing> {
-    let format = ItemFormat { codec, limit };
-    Box::new(OutgoingStream { receiver, format, item_bytes: 0, write_bytes: 0, offloaded: None })
+    let (format, log_span) = (ItemFormat { codec, limit }, receiver.take_log_span());
+    let stream = OutgoingStream { receiver, format, item_bytes: 0, write_bytes: 0, offloaded: None };
+    if log_span.is_empty() {
+        return Box::new(stream);
+    }
+    Box::new(Logged { stream: Box::new(stream), log_span })
+}
+
+/// A stream whose items are produced within the span of a handler's call.
+struct Logged {
+    stream: Box<dyn Outgoing>,
+    log_span: LogSpan,
 }
 
 struct OutgoingStream<T> {
@@ -69,6 +79,18 @@ struct ItemFormat {
     codec: Codec,
     /// Maximum item size in bytes.
     limit: usize,
+}
+
+// === impl Logged ===
+
+impl Outgoing for Logged {
+    fn poll_frames(&mut self, cx: &mut Context<'_>) -> Poll<ItemFrames> {
+        self.log_span.run(|| self.stream.poll_frames(cx))
+    }
+
+    fn give_up(self: Box<Self>, why: Failure) {
+        self.stream.give_up(why);
+    }
 }
 
 // === impl OutgoingStream ===
