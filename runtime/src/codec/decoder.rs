@@ -20,12 +20,14 @@ use crate::codec::{
     unreadable::{DecodeFailed, DecodeResult},
 };
 
-/// The markers of arrays of 0 and of 15 elements.
+/// The markers of an empty map and an empty array. The low four bits hold a length of up to 15.
+const FIXMAP: u8 = 0x80;
 const FIXARRAY: u8 = 0x90;
-const FIXARRAY_LAST: u8 = 0x9f;
 /// The markers of strings of 0 and of 31 bytes.
 const FIXSTR: u8 = 0xa0;
 const FIXSTR_LAST: u8 = 0xbf;
+const FALSE: u8 = Marker::False.to_u8();
+const TRUE: u8 = Marker::True.to_u8();
 const STR_8: u8 = Marker::Str8.to_u8();
 const UINT_8: u8 = Marker::U8.to_u8();
 const UINT_16: u8 = Marker::U16.to_u8();
@@ -365,18 +367,29 @@ impl<'de> Decoder<'de> {
     /// Consumes the header of an array of fewer than 16 elements, such as a call's arguments.
     #[inline]
     fn short_array(&mut self) -> Option<usize> {
-        let [marker @ FIXARRAY..=FIXARRAY_LAST, rest @ ..] = self.rest else { return None };
-        let count = usize::from(marker - FIXARRAY);
-        (count <= rest.len()).then(|| self.rest = rest).map(|()| count)
+        self.short_container(FIXARRAY, 1)
+    }
+
+    /// Consumes a header of one byte, if enough bytes remain for its elements. Returning a [`Token`] instead
+    /// stalls the CPU, which cannot forward the narrow stores of its fields to the wide load that moves it.
+    #[inline]
+    fn short_container(&mut self, empty: u8, element_bytes_min: usize) -> Option<usize> {
+        let (marker, rest) = self.rest.split_first()?;
+        let count = usize::from(marker ^ empty);
+        (count < 16 && count * element_bytes_min <= rest.len()).then(|| self.rest = rest).map(|()| count)
     }
 
     #[inline(never)]
     fn any_struct<V: Visitor<'de>>(&mut self, visitor: V) -> DecodeResult<V::Value> {
-        match self.token()? {
-            Token::Map(count) => self.elements(count, |elements| visitor.visit_map(elements)),
-            Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
-            token => Err(unexpected(token, &visitor)),
-        }
+        let count = match self.short_container(FIXMAP, 2) {
+            Some(count) => count,
+            None => match self.token()? {
+                Token::Map(count) => count,
+                Token::Array(count) => return self.elements(count, |elements| visitor.visit_seq(elements)),
+                token => return Err(unexpected(token, &visitor)),
+            },
+        };
+        self.elements(count, |elements| visitor.visit_map(elements))
     }
 
     /// Consumes the next value if it is a valid string shorter than 256 bytes, such as a field's name.
@@ -427,11 +440,15 @@ impl<'de> Decoder<'de> {
     }
 
     fn sequence<V: Visitor<'de>>(&mut self, visitor: V) -> DecodeResult<V::Value> {
-        match self.token()? {
-            Token::Array(count) => self.elements(count, |elements| visitor.visit_seq(elements)),
-            Token::Octets(octets) | Token::Bytes(octets) => visit_octets(octets, visitor),
-            token => Err(unexpected(token, &visitor)),
-        }
+        let count = match self.short_array() {
+            Some(count) => count,
+            None => match self.token()? {
+                Token::Array(count) => count,
+                Token::Octets(octets) | Token::Bytes(octets) => return visit_octets(octets, visitor),
+                token => return Err(unexpected(token, &visitor)),
+            },
+        };
+        self.elements(count, |elements| visitor.visit_seq(elements))
     }
 }
 
@@ -536,7 +553,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     forward_to!(sequence: deserialize_seq deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize));
     forward_to!(deserialize_bytes: deserialize_byte_buf);
     forward_to!(deserialize_any: deserialize_ignored_any);
-    forward_to!(next_scalar: deserialize_bool deserialize_f32 deserialize_f64 deserialize_unit);
+    forward_to!(next_scalar: deserialize_f32 deserialize_f64 deserialize_unit);
     forward_to!(next_text: deserialize_char deserialize_str deserialize_string deserialize_identifier);
     forward_to! { next_integer:
         deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_u8 deserialize_u16 deserialize_u32
@@ -546,6 +563,13 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
         let token = self.token()?;
         self.any(token, visitor)
+    }
+
+    #[inline]
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
+        let [marker @ (FALSE | TRUE), rest @ ..] = self.rest else { return self.next_scalar(visitor) };
+        self.rest = rest;
+        visitor.visit_bool(*marker == TRUE)
     }
 
     fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {
