@@ -14,6 +14,8 @@ use crate::{
 const ROWS: &str = "ticket/";
 /// Maximum grants per commit, so that the outbox has room for them.
 const GRANTS_MAX: usize = 256;
+/// Maximum grants of one deletion. They fit into an empty outbox, even with the longest ids.
+const RELEASED_MAX: usize = 10_000;
 /// A timer cannot keep shorter intervals, so starts of up to this time ago are made up for.
 const CATCH_UP_US: u64 = 50_000;
 
@@ -70,11 +72,7 @@ impl Limiter {
             self.next += 1;
         }
         for ticket in returned {
-            if let Some(number) = self.numbers.remove(&Holder { run: run.to_owned(), ticket }) {
-                self.waiting.remove(&number);
-                self.held.remove(&number);
-                self.changes.insert(row(number), None);
-            }
+            self.remove(&Holder { run: run.to_owned(), ticket });
         }
     }
 
@@ -97,14 +95,21 @@ impl Limiter {
         grants
     }
 
-    /// The tickets that are held, and on request those that wait.
-    pub(crate) fn tickets(&self, with_waiting: bool) -> Grants {
-        let mut tickets = Grants::new();
-        for Holder { run, ticket } in self.held.values().chain(self.waiting.values().filter(|_| with_waiting))
-        {
-            tickets.entry(run.clone()).or_default().push(ticket.clone());
-        }
-        tickets
+    /// The tickets that are held.
+    pub(crate) fn held_tickets(&self) -> Grants {
+        by_run(self.held.values())
+    }
+
+    /// Forgets the held tickets and the oldest waiting ones, and returns them as grants.
+    pub(crate) fn release(&mut self) -> Grants {
+        let released =
+            Vec::from_iter(self.held.values().chain(self.waiting.values()).take(RELEASED_MAX).cloned());
+        released.iter().for_each(|holder| self.remove(holder));
+        by_run(&released)
+    }
+
+    pub(crate) fn has_tickets(&self) -> bool {
+        !self.numbers.is_empty()
     }
 
     /// When a waiting ticket can be granted without a further exchange, in Unix milliseconds.
@@ -114,7 +119,7 @@ impl Limiter {
 
     /// Whether a new limiter would behave the same.
     pub(crate) fn is_unused(&self, now_ms: u64) -> bool {
-        self.numbers.is_empty() && self.next_start_us / 1000 < now_ms
+        !self.has_tickets() && self.next_start_us / 1000 < now_ms
     }
 
     fn has_room(&self) -> bool {
@@ -130,8 +135,44 @@ impl Limiter {
         self.numbers.insert(holder.clone(), number);
         if is_granted { &mut self.held } else { &mut self.waiting }.insert(number, holder);
     }
+
+    fn remove(&mut self, holder: &Holder) {
+        if let Some(number) = self.numbers.remove(holder) {
+            self.waiting.remove(&number);
+            self.held.remove(&number);
+            self.changes.insert(row(number), None);
+        }
+    }
+}
+
+fn by_run<'a>(holders: impl IntoIterator<Item = &'a Holder>) -> Grants {
+    let mut grants = Grants::new();
+    for Holder { run, ticket } in holders {
+        grants.entry(run.clone()).or_default().push(ticket.clone());
+    }
+    grants
 }
 
 fn row(number: u64) -> String {
     format!("{ROWS}{number:020}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_leaves_the_newest_tickets_of_a_long_queue_waiting() {
+        let mut limiter = Limiter::default();
+        limiter.bounds.concurrency = Some(1);
+        for run in 0..=RELEASED_MAX {
+            limiter.exchange(
+                &run.to_string(),
+                Exchange { requested: ["a".to_owned()].into(), ..Exchange::default() },
+            );
+        }
+        assert_eq!(Vec::from_iter(limiter.grant(0).into_keys()), ["0"]);
+        assert_eq!(limiter.release().len(), RELEASED_MAX);
+        assert_eq!(Vec::from_iter(limiter.grant(0).into_keys()), [RELEASED_MAX.to_string()]);
+    }
 }

@@ -99,18 +99,18 @@ impl RunState {
     }
 
     /// Runs for `qmesh state delete`, which has emptied the outbox. The parent must not wait forever.
-    pub(crate) async fn delete(&mut self, cx: &Context) {
+    pub(crate) async fn delete(&mut self, cx: &Context) -> Result<(), Failure> {
         match &self.run {
             Some(head) if head.info.status.has_ended() => report_to_parent(cx, head),
-            None => self.grant_all(cx),
+            None => return self.delete_limiter(cx).await,
             Some(_) => {
-                if let Err(why) = self.load(cx).await {
-                    tracing::warn!(target: "qmesh::workflow", %why, "the children of a deleted run are not cancelled");
-                }
+                // Its journal has the children to cancel and the tickets to return.
+                self.load(cx).await?;
                 self.terminate_now(cx, "an operator has deleted the run");
             }
         }
         cx.delete_entity();
+        Ok(())
     }
 }
 

@@ -5,7 +5,13 @@ use std::time::Duration;
 use qmesh::{Code, Context, Failure, Outcome, Reason, ServiceClient as _, Status};
 
 use super::{REMINDER, RunState};
-use crate::{contract::RunsClient, limit, limiter::Grants, tickets::Exchange, value};
+use crate::{
+    contract::RunsClient,
+    limit,
+    limiter::{Grants, Limiter},
+    tickets::Exchange,
+    value,
+};
 
 /// How often a limiter repeats its grants, to which a run that no longer has its ticket responds by returning it. An
 /// unused limiter is deleted then.
@@ -37,16 +43,30 @@ impl RunState {
             return cx.delete_entity();
         }
         if limiter.repeat_at_ms <= now {
-            send_grants(cx, limiter.tickets(false));
+            send_grants(cx, limiter.held_tickets());
         }
         self.grant(cx);
     }
 
-    /// Runs for `qmesh state delete`. The runs must not wait forever.
-    pub(super) fn grant_all(&self, cx: &Context) {
-        if let Some(limiter) = &self.limiter {
-            send_grants(cx, limiter.tickets(true));
+    /// Runs for `qmesh state delete`, before the tickets are loaded. The runs must not wait forever, so the limiter
+    /// stays if it has more tickets than one commit can release.
+    pub(super) async fn delete_limiter(&mut self, cx: &Context) -> Result<(), Failure> {
+        match self.load_limiter(cx).await {
+            Err(damage) if damage.reason() == Reason::Incompatible => {
+                let (limit, why) = (cx.key(), damage.detail());
+                tracing::warn!(target: "qmesh::workflow", limit, why, "runs may still wait for a deleted limit; cancel them");
+            }
+            loaded => loaded?,
         }
+        if let Some(limiter) = &mut self.limiter {
+            send_grants(cx, limiter.release());
+        }
+        if self.limiter.as_ref().is_some_and(Limiter::has_tickets) {
+            self.grant(cx);
+        } else {
+            cx.delete_entity();
+        }
+        Ok(())
     }
 
     fn grant(&mut self, cx: &Context) {

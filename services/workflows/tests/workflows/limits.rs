@@ -195,3 +195,17 @@ fn runs_that_wait_for_a_permit_cost_no_memory_and_no_writes() {
 }
 
 size::also_in_full!(runs_that_wait_for_a_permit_cost_no_memory_and_no_writes);
+
+#[test]
+fn deleting_a_limiter_releases_the_runs_that_wait_for_it() {
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(one_at_a_time)).await;
+        site.start("slow", 500).await;
+        site.wait_for_notes(1).await;
+        let waiting = site.start("waiting", 1).await;
+        sleep(5 * SECOND).await;
+        assert_eq!(*site.notes.lock(), ["+slow"]);
+        site.admin("state.test.Main", "delete", r#"{"key":"@limit/api"}"#).await;
+        assert_eq!(timeout(30 * SECOND, end(&waiting)).await.unwrap(), "done");
+    });
+}
