@@ -299,3 +299,32 @@ impl ServerCertVerifier for Verifier {
         self.algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use qmesh::Identity;
+
+    use super::*;
+
+    #[test]
+    fn a_trusted_self_signed_certificate_is_only_accepted_while_it_is_valid() {
+        let directory = tempfile::tempdir().unwrap();
+        let _identity = Identity::dev(directory.path()).unwrap();
+        let certificates = certificates(&directory.path().join("authority/authority.pem")).unwrap();
+        let presented = certificates[0].clone();
+        let verifier = Verifier {
+            authorities: Some(Authorities { roots: RootCertStore::empty(), certificates }),
+            checks_name: false,
+            algorithms: default_provider().signature_verification_algorithms,
+            presented: PresentedCertificate::default(),
+        };
+        let name = ServerName::try_from("db.test").unwrap();
+        let verify = |now| verifier.verify_server_cert(&presented, &[], &name, &[], now).map(drop);
+        let after = |years: u64| UnixTime::since_unix_epoch(Duration::from_hours(years * 365 * 24));
+        assert_eq!(verify(UnixTime::now()), Ok(()));
+        assert_eq!(verify(after(1)), Err(CertificateError::NotValidYet.into()));
+        assert_eq!(verify(after(1000)), Err(CertificateError::Expired.into()));
+    }
+}

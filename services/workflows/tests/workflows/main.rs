@@ -12,6 +12,7 @@ mod fixture;
 mod formats;
 mod identifiers;
 mod limits;
+mod mistakes;
 mod operations;
 mod order;
 mod properties;

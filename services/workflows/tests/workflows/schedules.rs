@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use qmesh::{durable::Schedule, testing::Fault};
-use qmesh_workflows::{Flow, Overlap, RunStatus, Stop};
+use qmesh_workflows::{Flow, Overlap, RunStatus, Stop, WorkflowServer};
 use tokio::time::sleep;
 
 use crate::fixture::{MAIN, SECOND, Site, note, simulate};
@@ -30,11 +30,13 @@ async fn report(flow: &mut Flow, minute: u32) -> Result<String, Stop> {
     Ok("done".to_owned())
 }
 
+fn scheduled(overlap: Overlap) -> WorkflowServer {
+    MAIN.server(report).schedule("report", EachMinute, overlap, |time| minutes(time) % 60)
+}
+
 /// Returns at 22:13:25, when the schedule has stored its first time.
 async fn site_with(overlap: Overlap) -> Site {
-    let server =
-        move || MAIN.server(report).schedule("report", EachMinute, overlap, |time| minutes(time) % 60);
-    let site = Site::of(server).await;
+    let site = Site::of(move || scheduled(overlap)).await;
     sleep((5 * SECOND).saturating_sub(site.mesh.elapsed())).await;
     site
 }
@@ -69,5 +71,20 @@ fn a_schedule_starts_one_run_for_the_times_of_an_outage() {
         site.wait_for_notes(1).await;
         site.fast_forward(45 * SECOND).await;
         assert_eq!(*site.notes.lock(), ["14", "19"]);
+    });
+}
+
+#[test]
+fn a_removed_schedule_starts_no_run_and_forgets_the_times_that_it_missed() {
+    simulate(async || {
+        let site = site_with(Overlap::Allow).await;
+        site.deploy(|| MAIN.server(report)).await;
+        // Until 22:15:30.
+        site.fast_forward((130 * SECOND).saturating_sub(site.mesh.elapsed())).await;
+        assert!(site.notes.lock().is_empty());
+        site.deploy(|| scheduled(Overlap::Allow)).await;
+        sleep(5 * SECOND).await;
+        site.fast_forward(45 * SECOND).await;
+        assert_eq!(*site.notes.lock(), ["16"]);
     });
 }

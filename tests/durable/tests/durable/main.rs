@@ -4,12 +4,16 @@
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 #![expect(clippy::disallowed_methods, reason = "the test's runtime owns its tasks")]
 
+mod admin;
 mod children;
+mod damage;
 mod evolution;
 mod histories;
+mod imports;
 mod indexes;
 mod loading;
 mod lookups;
+mod mistakes;
 mod once;
 mod orders;
 mod ownership;

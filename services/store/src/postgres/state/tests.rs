@@ -320,3 +320,20 @@ async fn a_lookup_reads_only_its_rows_with_the_statistics_of_a_small_table() {
     eventually(PATIENCE, "the statistics are reported", async || count("idx_scan") >= 2).await;
     assert_eq!(count("seq_tup_read + idx_tup_fetch"), 1);
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_later_format_or_a_missing_table_is_refused() {
+    let server = Server::start();
+    drop(open(&server.url()).await);
+    for (change, advice) in [
+        ("UPDATE qmesh_stores SET format = 99", "needs a later version of qmesh"),
+        ("DROP TABLE qmesh_replies", "tables are missing (qmesh_replies); restore the database"),
+    ] {
+        server.sql(change);
+        let link = Postgres::at(&server.url()).unwrap().new_links().remove(0);
+        let error = PostgresTable::open(link, "test.Table").await.map(drop).unwrap_err().to_string();
+        assert!(error.contains(advice), "{error}");
+    }
+    assert_eq!(server.query("SELECT format FROM qmesh_stores"), "99");
+}

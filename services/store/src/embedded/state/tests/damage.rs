@@ -197,3 +197,18 @@ async fn no_write_is_confirmed_after_an_older_copy_has_overwritten_the_open_file
 }
 
 size::also_in_full!(after_any_damage_each_write_is_unchanged_or_a_loss_is_reported);
+
+#[test]
+fn a_state_file_of_a_later_format_is_not_taken_for_damage() {
+    let disk = FakeDisk::default();
+    drop(OpenFile::create(Disk::new(disk.clone()), "s").unwrap());
+    let mut bytes = bytes_of(&disk);
+    // The format follows the magic, and the checksum follows the two ids.
+    bytes[16] = 2;
+    let checksum = xxhash_rust::xxh3::xxh3_64(&bytes[..36]);
+    bytes[36..44].copy_from_slice(&checksum.to_le_bytes());
+    let later = disk_with(bytes.clone());
+    let error = open(&later).map(drop).unwrap_err();
+    assert!(!is_damage(&error) && error.to_string().contains("a later version of qmesh"), "{error}");
+    assert!(bytes_of(&later) == bytes, "the file has changed");
+}
