@@ -343,3 +343,20 @@ async def test_after_a_restore_overlapping_steps_keep_their_ids(node: TemporaryN
             await run.result(timeout=20)
     assert [len(each) for each in ids.values()] == [1, 1, 1]
     assert len(set.union(*ids.values())) == 3
+
+
+async def test_a_terminated_run_and_a_failed_call_reach_python_as_errors(node: TemporaryNode) -> None:
+    @qmesh.workflow("test.Abandoned")
+    async def function(flow: qmesh.Flow) -> None:
+        with pytest.raises(qmesh.Failure) as raised:
+            await flow.with_policy(attempts=1).call("take", qmesh.client(Depot, key="absent", timeout=0.2).take, 1)
+        flow.set_attribute("outcome", raised.value.outcome)
+        await flow.sleep("forever", 3600)
+
+    async with qmesh.serve(function):
+        run = await function.start("a", None)
+        await eventually(lambda: qmesh.find(function, "attribute", "outcome=not_sent").page(1), ["a"])
+        await run.client.terminate()
+        with pytest.raises(qmesh.RunError) as ended:
+            await run.result(timeout=20)
+        assert ended.value.status == "terminated"

@@ -159,7 +159,11 @@ impl Site {
 
     /// Sets the program of the servers that start from now on.
     pub(crate) fn install(&self, main: impl Fn() -> WorkflowServer + Send + 'static) {
-        *self.program.lock() = Box::new(move || vec![main()]);
+        self.install_all(move || vec![main()]);
+    }
+
+    pub(crate) fn install_all(&self, program: impl Fn() -> Vec<WorkflowServer> + Send + 'static) {
+        *self.program.lock() = Box::new(program);
     }
 
     pub(crate) async fn deploy(&self, main: impl Fn() -> WorkflowServer + Send + 'static) {

@@ -8,7 +8,7 @@ use qmesh_workflows::{Attempt, Flow, Limit, RunStatus, Stop};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::fixture::{MAIN, Notes, SECOND, Site, blocked, end, eventually, simulate, until};
+use crate::fixture::{MAIN, Notes, SECOND, Site, blocked, end, eventually, ledger, simulate, until};
 
 /// One step of this many seconds, which notes `+ID` at its start and `-ID` at its end.
 async fn work(flow: &mut Flow, seconds: u32, limits: Vec<Limit>) -> Result<String, Stop> {
@@ -208,4 +208,51 @@ fn deleting_a_limiter_releases_the_runs_that_wait_for_it() {
         site.admin("state.test.Main", "delete", r#"{"key":"@limit/api"}"#).await;
         assert_eq!(timeout(30 * SECOND, end(&waiting)).await.unwrap(), "done");
     });
+}
+
+#[test]
+fn a_queued_run_that_ends_passes_its_place_on() {
+    async fn queued(flow: &mut Flow, seconds: u32) -> Result<String, Stop> {
+        let (notes, id) = (flow.dependency::<Notes>(), flow.id());
+        flow.step("work", |attempt| hold(&notes, &id, seconds, attempt)).concurrency(1).await
+    }
+    // After the longer wait, the queued runs have left memory.
+    for wait in [SECOND, 15 * SECOND] {
+        simulate(async || {
+            let site = Site::of(|| MAIN.server(queued)).await;
+            let mut runs = Vec::new();
+            for (id, seconds) in
+                [("first", 20), ("cancelled", 1), ("terminated", 1), ("deleted", 1), ("last", 0)]
+            {
+                runs.push(site.start(id, seconds).await);
+                sleep(SECOND / 10).await;
+            }
+            sleep(wait).await;
+            runs[1].cancel().await.unwrap();
+            runs[2].client().terminate().await.unwrap();
+            site.admin("state.test.Main", "delete", r#"{"key":"deleted"}"#).await;
+            assert_eq!(end(&runs[0]).await, "done");
+            assert_eq!(timeout(SECOND, end(&runs[4])).await.unwrap(), "done", "after {wait:?}");
+            assert_eq!(site.notes.lock().join(" "), "+first -first +last -last");
+        });
+    }
+}
+
+#[test]
+fn calls_obey_their_concurrency_and_their_limits() {
+    async fn calls(flow: &mut Flow, has_limit: u32) -> Result<String, Stop> {
+        let call = flow.call("slow", ledger(flow).add("slow"));
+        let call =
+            if has_limit == 1 { call.limit(Limit::new("api").concurrency(1)) } else { call.concurrency(1) };
+        call.await?;
+        Ok("done".to_owned())
+    }
+    for has_limit in [0, 1] {
+        simulate(async || {
+            let site = Site::of(|| MAIN.server(calls)).await;
+            let start = Instant::now();
+            complete(&site, &["a", "b", "c"], has_limit).await;
+            assert!(start.elapsed() >= 9 * SECOND, "calls of 3 s have overlapped: {:?}", start.elapsed());
+        });
+    }
 }

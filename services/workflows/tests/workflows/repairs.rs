@@ -5,10 +5,13 @@ use std::{
     sync::Arc,
 };
 
+use qmesh::Code;
 use qmesh_workflows::{Attempt, Flow, RunStatus, Stop};
 use tokio::time::sleep;
 
-use crate::fixture::{CHILD, MAIN, Notes, SECOND, Site, blocked, end, ledger, refused, simulate, until};
+use crate::fixture::{
+    CHILD, MAIN, Notes, SECOND, Site, blocked, code, end, ledger, refused, simulate, until,
+};
 
 const CANCELLED: &str = "error: the run was cancelled";
 
@@ -143,6 +146,46 @@ fn skip_gives_up_a_compensating_step_whose_code_was_rolled_back() {
         blocked(&run, "the code no longer reaches undo `refund`").await;
         run.client().skip().await.unwrap();
         assert_eq!(end(&run).await, CANCELLED);
+        assert_eq!(site.lines("a").await, ["release"]);
+    });
+}
+
+#[test]
+fn waiting_for_a_result_ends_when_the_run_is_deleted() {
+    // After the longer wait, the run has left memory.
+    for wait in [SECOND, 30 * SECOND] {
+        simulate(async || {
+            let site = Site::of(|| MAIN.server(stuck)).await;
+            let run = site.start("waiting", 0).await;
+            let (ended, _) = tokio::join!(run.result(), async {
+                sleep(wait).await;
+                site.admin("state.test.Main", "delete", r#"{"key":"waiting"}"#).await
+            });
+            assert_eq!(code(ended), Some(Code::NotFound), "after {wait:?}");
+        });
+    }
+}
+
+#[test]
+fn cancelling_a_blocked_parent_ends_its_open_child() {
+    async fn parent(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        flow.child("part", CHILD, &0).await
+    }
+    async fn changed(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        flow.signal("other").await
+    }
+    simulate(async || {
+        let site = Site::new(1, 0, || vec![MAIN.server(parent), CHILD.server(order)]).await;
+        let run = site.start("a", 0).await;
+        let child = CHILD.run(site.caller(), "a/part");
+        until(&child, RunStatus::Waiting).await;
+        site.install_all(|| vec![MAIN.server(changed), CHILD.server(order)]);
+        site.crash().await;
+        blocked(&run, "where the journal has").await;
+        run.cancel().await.unwrap();
+        until(&child, RunStatus::Retrying).await;
+        child.client().skip().await.unwrap();
+        assert_eq!((end(&child).await, end(&run).await), (CANCELLED.to_owned(), CANCELLED.to_owned()));
         assert_eq!(site.lines("a").await, ["release"]);
     });
 }
