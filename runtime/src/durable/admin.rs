@@ -250,7 +250,8 @@ impl StateAdmin for Admin {
             return Err(Status::new(Code::FailedPrecondition, format!("{} {why}", service.name)));
         }
         if !table.shards().is_empty() && !service.queue.barrier.is_held() {
-            let why = "has shards, so its commits must be held during an export; upgrade the command `qmesh`";
+            let why = "has shards, so its commits must be held during an export; try again if a slow node has let \
+                       the hold expire, or else upgrade the command `qmesh`";
             return Err(Status::new(Code::FailedPrecondition, format!("{} {why}", service.name)));
         }
         let service = Arc::clone(service);
