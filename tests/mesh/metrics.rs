@@ -186,6 +186,15 @@ async fn make_calls(node: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_retained_trace_is_counted() {
+    let mesh = TestMesh::new();
+    let (serving, _calling, nodes) = measured_nodes(&mesh).await;
+    let before = serving.read()["qmesh.traces.size"].sum();
+    nodes[0].call_json("tests.Measured", "ask", &serde_json::json!({}), secs(1)).await.unwrap();
+    assert!(serving.read()["qmesh.traces.size"].sum() > before);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_task_that_never_ends_is_counted() {
     let mesh = TestMesh::new();
     let (serving, _calling, nodes) = measured_nodes(&mesh).await;

@@ -264,6 +264,9 @@ const OBSERVED: &[Observed] = &[
         "Live tasks of the tokio runtime that started the node.",
         |node| unlabelled(node.runtime_metrics.num_alive_tasks() as u64),
     ),
+    observed("qmesh.traces.size", "By", Gauge, "Estimated memory of the retained traces.", |node| {
+        unlabelled(node.telemetry().recorder().map_or(0, |recorder| recorder.retained_bytes() as u64))
+    }),
 ];
 
 pub(crate) fn unlabelled(count: u64) -> Vec<Reading> {

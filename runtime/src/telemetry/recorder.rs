@@ -200,6 +200,10 @@ impl Recorder {
         (span.is_root && span.has(names::GUEST)).then(|| Class::new(&["requested"], ""))
     }
 
+    pub(crate) fn retained_bytes(&self) -> usize {
+        self.store.lock().bytes()
+    }
+
     fn add(&self, trace: TraceId, span: Option<RetainedSpan>, class: Option<Class>) {
         let becomes_notable = self.store.lock().add(trace, span.map(RetainedSpan::bounded), class);
         if let Some(class) = class.filter(|_| becomes_notable) {

@@ -28,8 +28,12 @@ def sample(cluster: Cluster) -> None:
                 amounts["file bytes"][host.name] += file.lstat().st_size
                 amounts["files"][host.name] += 1
     for node in list(cluster.nodes.values()):
-        if tasks := node.metrics().get("qmesh_tasks"):
+        metrics = node.metrics()
+        if tasks := metrics.get("qmesh_tasks"):
             amounts["tasks"][node.name] = int(tasks)
+        if (traces := metrics.get("qmesh_traces_size_bytes")) is not None and node.name in amounts["memory"]:
+            amounts["memory without traces"][node.name] = amounts["memory"][node.name] - int(traces)
+    amounts["memory without traces"].update({owner: amount for owner, amount in amounts["memory"].items() if owner.startswith("python-")})
     for database, query in databases(cluster).items():
         measure_database(database, query, amounts)
     for resource, by_owner in amounts.items():

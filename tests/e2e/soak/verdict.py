@@ -24,7 +24,18 @@ OPERATIONS = ("upgrade", "extension", "crash", "failover", "rotation", "renewal"
 STEADY_MIN = 30 * 60
 # A resource may grow by this fraction, plus its noise. That of the files covers the last 16 rollouts, which each node stores.
 GROWTH_MAX = 0.05
-NOISE = {"memory": 2**19, "descriptors": 2, "threads": 2, "tasks": 5, "files": 1, "file bytes": 2**14, "rows": 30, "table bytes": 2**16, "connections": 1}
+NOISE = {
+    # Under a paced load, the retained traces take longer than the run to reach their limit.
+    "memory without traces": 2**19,
+    "descriptors": 2,
+    "threads": 2,
+    "tasks": 5,
+    "files": 1,
+    "file bytes": 2**14,
+    "rows": 30,
+    "table bytes": 2**16,
+    "connections": 1,
+}
 
 
 def judge(folder: Path) -> None:

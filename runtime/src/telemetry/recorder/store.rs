@@ -94,6 +94,11 @@ impl TraceStore {
         self.traces.get(&trace)
     }
 
+    /// The estimated memory of all traces.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.iter().sum()
+    }
+
     /// All retained traces, newest first.
     pub(crate) fn traces(&self) -> Vec<(&TraceId, &RetainedTrace)> {
         let mut traces: Vec<_> = self.traces.iter().collect();
