@@ -14,8 +14,8 @@ use crate::{
 const ROWS: &str = "ticket/";
 /// Maximum grants per commit, so that the outbox has room for them.
 const GRANTS_MAX: usize = 256;
-/// Maximum grants of one deletion. They fit into an empty outbox, even with the longest ids.
-const RELEASED_MAX: usize = 10_000;
+/// Maximum held tickets after a deletion. Their grants fit into an empty outbox, even with the longest ids.
+const ADMITTED_MAX: usize = 10_000;
 /// A timer cannot keep shorter intervals, so starts of up to this time ago are made up for.
 const CATCH_UP_US: u64 = 50_000;
 
@@ -72,7 +72,11 @@ impl Limiter {
             self.next += 1;
         }
         for ticket in returned {
-            self.remove(&Holder { run: run.to_owned(), ticket });
+            if let Some(number) = self.numbers.remove(&Holder { run: run.to_owned(), ticket }) {
+                self.waiting.remove(&number);
+                self.held.remove(&number);
+                self.changes.insert(row(number), None);
+            }
         }
     }
 
@@ -97,15 +101,20 @@ impl Limiter {
 
     /// The tickets that are held.
     pub(crate) fn held_tickets(&self) -> Grants {
-        by_run(self.held.values())
+        let mut tickets = Grants::new();
+        for Holder { run, ticket } in self.held.values() {
+            tickets.entry(run.clone()).or_default().push(ticket.clone());
+        }
+        tickets
     }
 
-    /// Forgets the held tickets and the oldest waiting ones, and returns them as grants.
-    pub(crate) fn release(&mut self) -> Grants {
-        let released =
-            Vec::from_iter(self.held.values().chain(self.waiting.values()).take(RELEASED_MAX).cloned());
-        released.iter().for_each(|holder| self.remove(holder));
-        by_run(&released)
+    /// Counts the oldest waiting tickets as held, regardless of the bounds.
+    pub(crate) fn admit_waiting(&mut self) {
+        while self.held.len() < ADMITTED_MAX
+            && let Some((number, holder)) = self.waiting.pop_first()
+        {
+            self.store(number, Row { holder, is_granted: true });
+        }
     }
 
     pub(crate) fn has_tickets(&self) -> bool {
@@ -135,22 +144,6 @@ impl Limiter {
         self.numbers.insert(holder.clone(), number);
         if is_granted { &mut self.held } else { &mut self.waiting }.insert(number, holder);
     }
-
-    fn remove(&mut self, holder: &Holder) {
-        if let Some(number) = self.numbers.remove(holder) {
-            self.waiting.remove(&number);
-            self.held.remove(&number);
-            self.changes.insert(row(number), None);
-        }
-    }
-}
-
-fn by_run<'a>(holders: impl IntoIterator<Item = &'a Holder>) -> Grants {
-    let mut grants = Grants::new();
-    for Holder { run, ticket } in holders {
-        grants.entry(run.clone()).or_default().push(ticket.clone());
-    }
-    grants
 }
 
 fn row(number: u64) -> String {
@@ -162,17 +155,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_release_leaves_the_newest_tickets_of_a_long_queue_waiting() {
+    fn admitted_tickets_are_bounded_and_stay_held_until_they_are_returned() {
         let mut limiter = Limiter::default();
         limiter.bounds.concurrency = Some(1);
-        for run in 0..=RELEASED_MAX {
+        for run in 0..=ADMITTED_MAX {
             limiter.exchange(
                 &run.to_string(),
                 Exchange { requested: ["a".to_owned()].into(), ..Exchange::default() },
             );
         }
-        assert_eq!(Vec::from_iter(limiter.grant(0).into_keys()), ["0"]);
-        assert_eq!(limiter.release().len(), RELEASED_MAX);
-        assert_eq!(Vec::from_iter(limiter.grant(0).into_keys()), [RELEASED_MAX.to_string()]);
+        for _ in 0..2 {
+            limiter.admit_waiting();
+            let held = limiter.held_tickets();
+            assert!(held.len() == ADMITTED_MAX && !held.contains_key(&ADMITTED_MAX.to_string()));
+        }
     }
 }

@@ -48,8 +48,8 @@ impl RunState {
         self.grant(cx);
     }
 
-    /// Runs for `qmesh state delete`, before the tickets are loaded. The runs must not wait forever, so the limiter
-    /// stays if it has more tickets than one commit can release.
+    /// Runs for `qmesh state delete`, before the tickets are loaded. It grants the waiting ones. The limiter
+    /// stays until they are returned, because another deletion would drop the grants from its outbox.
     pub(super) async fn delete_limiter(&mut self, cx: &Context) -> Result<(), Failure> {
         match self.load_limiter(cx).await {
             Err(damage) if damage.reason() == Reason::Incompatible => {
@@ -59,7 +59,8 @@ impl RunState {
             loaded => loaded?,
         }
         if let Some(limiter) = &mut self.limiter {
-            send_grants(cx, limiter.release());
+            limiter.admit_waiting();
+            send_grants(cx, limiter.held_tickets());
         }
         if self.limiter.as_ref().is_some_and(Limiter::has_tickets) {
             self.grant(cx);

@@ -205,7 +205,9 @@ fn deleting_a_limiter_releases_the_runs_that_wait_for_it() {
         let waiting = site.start("waiting", 1).await;
         sleep(5 * SECOND).await;
         assert_eq!(*site.notes.lock(), ["+slow"]);
-        site.admin("state.test.Main", "delete", r#"{"key":"@limit/api"}"#).await;
+        for _ in 0..2 {
+            site.admin("state.test.Main", "delete", r#"{"key":"@limit/api"}"#).await;
+        }
         assert_eq!(timeout(30 * SECOND, end(&waiting)).await.unwrap(), "done");
     });
 }
