@@ -70,6 +70,7 @@ MESH: dict[str, list[Series]] = {
     "Sessions, by path": [{f"{node} unix": (1, len(MEMBERS) - 1) for node in MEMBERS}],
     "Rejected, replaced and aborted sessions": [nodes(ZERO)] * 3,
     "Channels and tasks": [nodes((1, 50), lost=ZERO), nodes(ZERO), nodes(POSITIVE)],
+    "Retained traces": [nodes((0, 2**24), gateway=(1, 2**24))],
     "Orphaned handlers": [nodes(ZERO)],
     "Gossip: traffic": [{"* lost": ZERO, "receive *": (1, 1e5), "transmit *": (1, 1e5)}],
     "Gossip: messages": [{"* lost": ZERO, "receive *": (0.01, 100), "transmit *": (0.01, 100)}],

@@ -31,8 +31,8 @@ def sample(cluster: Cluster) -> None:
         metrics = node.metrics()
         if tasks := metrics.get("qmesh_tasks"):
             amounts["tasks"][node.name] = int(tasks)
-        if (traces := metrics.get("qmesh_traces_size_bytes")) is not None and node.name in amounts["memory"]:
-            amounts["memory without traces"][node.name] = amounts["memory"][node.name] - int(traces)
+        if metrics and node.name in amounts["memory"]:
+            amounts["memory without traces"][node.name] = amounts["memory"][node.name] - int(metrics.get("qmesh_traces_size_bytes", 0))
     amounts["memory without traces"].update({owner: amount for owner, amount in amounts["memory"].items() if owner.startswith("python-")})
     for database, query in databases(cluster).items():
         measure_database(database, query, amounts)
