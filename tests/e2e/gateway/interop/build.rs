@@ -7,12 +7,14 @@ const FILE: &str = "grpc/testing/test.proto";
 
 fn main() -> Result<(), qmesh_build::BuildError> {
     let file = Path::new(FOLDER).join(FILE);
-    // While the file is missing, cargo reruns this script on every build, so a later installation is noticed.
-    println!("cargo::rerun-if-changed={}", file.display());
     println!("cargo::rustc-check-cfg=cfg(has_protos)");
     if !file.is_file() {
+        // cargo reruns this script while a watched path is missing. It would overlook the installation of the
+        // real file, which keeps the old timestamp of its package.
+        println!("cargo::rerun-if-changed={}.absent", file.display());
         return Ok(());
     }
+    println!("cargo::rerun-if-changed={}", file.display());
     println!("cargo::rustc-cfg=has_protos");
     qmesh_build::Protos::new("proto")
         .file("orca.proto")
