@@ -200,6 +200,7 @@ impl Recorder {
         (span.is_root && span.has(names::GUEST)).then(|| Class::new(&["requested"], ""))
     }
 
+    #[cfg(feature = "opentelemetry")]
     pub(crate) fn retained_bytes(&self) -> usize {
         self.store.lock().bytes()
     }

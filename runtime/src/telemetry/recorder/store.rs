@@ -95,6 +95,7 @@ impl TraceStore {
     }
 
     /// The estimated memory of all traces.
+    #[cfg(feature = "opentelemetry")]
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.iter().sum()
     }
