@@ -8,6 +8,8 @@ from pathlib import Path
 
 # Browsers refuse some ports up to 10,080.
 FIRST = 11_000
+# The state of a socket in /proc/net/tcp.
+LISTEN = "0A"
 # Each port once. Threads can share this iterator, unlike a generator.
 UNUSED = iter(random.sample(range(FIRST, 1 << 16), (1 << 16) - FIRST))
 
@@ -39,6 +41,15 @@ def accepts(port: int) -> bool:
     """Whether a server listens on this TCP port of the loopback interface."""
     with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 1):
         return True
+    return False
+
+
+def is_listening(port: int) -> bool:
+    """Like `accepts`, on any interface and without a connection, which would count against the server's limits."""
+    for table in Path("/proc/thread-self/net").glob("tcp*"):
+        rows = map(str.split, table.read_text().splitlines())
+        if any(row[1].endswith(f":{port:04X}") and row[3] == LISTEN for row in rows):
+            return True
     return False
 
 

@@ -12,7 +12,7 @@ from typing import Any, Self
 
 from e2e.support import logs
 from e2e.support.paths import PYTHONPATH
-from e2e.support.ports import accepts
+from e2e.support.ports import is_listening
 from e2e.support.waiting import wait
 
 Word = str | Path
@@ -140,5 +140,5 @@ class Processes:
 
 
 def wait_until_listening(process: Process, port: int) -> None:
-    wait(f"a server on port {port}", lambda: process.poll() is not None or accepts(port))
+    wait(f"a server on port {port}", lambda: process.poll() is not None or is_listening(port))
     assert process.poll() is None, f"{process.args!r} has ended"
