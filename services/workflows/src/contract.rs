@@ -24,7 +24,8 @@ pub trait Runs {
     /// Ends the run at once, without compensation.
     #[idempotent]
     async fn terminate(&mut self, cx: &Context) -> Result<RunInfo, Status>;
-    /// Tries a blocked run again, or the failing operations of a run without their backoff.
+    /// Tries a blocked run again, or the failing operations of a run without their backoff. A run that waits for
+    /// permits asks for them again.
     async fn retry(&mut self, cx: &Context) -> Result<RunInfo, Status>;
     /// Gives up the operations that block the run or keep failing, or that hang while it is cancelled or compensating.
     async fn skip(&mut self, cx: &Context) -> Result<RunInfo, Status>;

@@ -65,11 +65,15 @@ impl Limiter {
         Ok(())
     }
 
+    /// A ticket that is requested again keeps its place.
     pub(crate) fn exchange(&mut self, run: &str, Exchange { bounds, requested, returned }: Exchange) {
         self.bounds = bounds.unwrap_or(self.bounds);
         for ticket in requested {
-            self.store(self.next, Row { holder: Holder { run: run.to_owned(), ticket }, is_granted: false });
-            self.next += 1;
+            let holder = Holder { run: run.to_owned(), ticket };
+            if !self.numbers.contains_key(&holder) {
+                self.store(self.next, Row { holder, is_granted: false });
+                self.next += 1;
+            }
         }
         for ticket in returned {
             if let Some(number) = self.numbers.remove(&Holder { run: run.to_owned(), ticket }) {

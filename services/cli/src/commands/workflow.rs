@@ -60,6 +60,8 @@ enum Action {
     #[command(mut_arg("status", |status| status.value_parser(OneOf(bulk::CANCELLABLE))))]
     Cancel(bulk::CancelArgs),
     /// Try blocked runs again, or failing operations without their backoff.
+    ///
+    /// A waiting run asks again for its permits.
     #[command(mut_arg("status", |status| status.value_parser(OneOf(bulk::RETRYABLE))))]
     Retry(bulk::Args),
     /// Give up the operations that block a run, keep failing, or hang after a cancellation.

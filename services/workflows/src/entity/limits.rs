@@ -54,7 +54,9 @@ impl RunState {
         match self.load_limiter(cx).await {
             Err(damage) if damage.reason() == Reason::Incompatible => {
                 let (limit, why) = (cx.key(), damage.detail());
-                tracing::warn!(target: "qmesh::workflow", limit, why, "runs may still wait for a deleted limit; cancel them");
+                tracing::warn!(target: "qmesh::workflow", limit, why, "a deleted limit has lost its queue; run `qmesh workflow retry --status waiting`");
+                cx.delete_entity();
+                return Ok(());
             }
             loaded => loaded?,
         }

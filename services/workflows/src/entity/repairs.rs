@@ -62,6 +62,7 @@ impl RunState {
         if self.head(cx)?.info.status == RunStatus::Blocked {
             self.relaunch(cx, |journal| journal.unblock(execution.now()));
         } else {
+            execution.inner.lock().repeat_requests();
             execution.end_backoffs();
             self.save(cx);
         }

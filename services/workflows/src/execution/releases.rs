@@ -59,6 +59,14 @@ impl Inner {
         (0..self.history.journal.len()).for_each(|number| self.return_tickets(number));
     }
 
+    /// Requests the awaited tickets again, since their limiters may have lost them.
+    pub(crate) fn repeat_requests(&mut self) {
+        let tickets = self.open.keys().flat_map(|number| &self.history.journal[*number].tickets);
+        for Ticket { limiter, id, .. } in tickets.filter(|it| it.granted_ms.is_none()) {
+            self.exchanges.entry(limiter.clone()).or_default().requested.push(id.clone());
+        }
+    }
+
     /// Whether an operation has this ticket, and if so, whether it still waits for the grant.
     pub(crate) fn awaits_grant(&self, ticket: &str) -> Option<bool> {
         let journal = &self.history.journal;

@@ -130,27 +130,34 @@ fn backup_of_the_waiting_run(entries: usize) -> Vec<Bytes> {
     let mut exported: Value = serde_json::from_str(FORMAT_1.lines().nth(1).unwrap()).unwrap();
     exported["run"]["entries"] = entries.into();
     let record = record_of(&json!({"run": exported["run"]}));
-    let mut checksum = Xxh3Default::new();
-    let mut count = |id: &str, time: u64, data: &[u8]| {
-        for part in ["b".as_bytes(), id.as_bytes(), &time.to_le_bytes(), data] {
-            checksum.update(&(part.len() as u64).to_le_bytes());
-            checksum.update(part);
-        }
-        BASE64.encode(data)
-    };
-    let mut lines = vec![json!({"backup": {"format": 1, "service": MAIN.name()}})];
-    let data = count("", 0, &record);
-    lines.push(json!({"entity": {"key": "b", "due": null, "data": data}}));
+    let mut lines = vec![json!({"entity": {"key": "b", "due": null, "data": BASE64.encode(&record)}})];
     for (id, row) in exported["rows"].as_object().unwrap() {
         if id.strip_prefix("entry/").is_some_and(|number| number.parse::<usize>().unwrap() >= entries) {
             continue;
         }
         let content = BASE64.decode(row.as_str().unwrap().as_bytes()).unwrap();
         let row_checksum = xxh3_64_with_seed(&content, xxh3_64(id.as_bytes())).to_le_bytes();
-        let data = count(id, u64::MAX, &[&row_checksum[..], &content[..]].concat());
+        let data = BASE64.encode(&[&row_checksum[..], &content[..]].concat());
         lines.push(json!({"row": {"key": "b", "id": id, "data": data}}));
     }
-    lines.push(json!({"end": {"entities": 1, "checksum": format!("{:016x}", checksum.digest())}}));
+    backup_of(lines)
+}
+
+/// A backup of the main workflow with these entities, rows and replies.
+pub(crate) fn backup_of(mut lines: Vec<Value>) -> Vec<Bytes> {
+    let mut checksum = Xxh3Default::new();
+    for (kind, line) in lines.iter().flat_map(|line| line.as_object().unwrap()) {
+        let text = |field: &str| line[field].as_str().unwrap_or_default().as_bytes();
+        let time = line["due"].as_u64().or(line["expires"].as_u64());
+        let time = time.unwrap_or(if kind == "row" { u64::MAX } else { 0 });
+        for part in [text("key"), text("id"), &time.to_le_bytes(), &BASE64.decode(text("data")).unwrap()] {
+            checksum.update(&(part.len() as u64).to_le_bytes());
+            checksum.update(part);
+        }
+    }
+    let entities = lines.iter().filter(|line| line["entity"].is_object()).count();
+    lines.insert(0, json!({"backup": {"format": 1, "service": MAIN.name()}}));
+    lines.push(json!({"end": {"entities": entities, "checksum": format!("{:016x}", checksum.digest())}}));
     lines.iter().map(|line| line.to_string().into()).collect()
 }
 

@@ -5,10 +5,14 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures_util::future::join_all;
 use qmesh_test_support::size;
 use qmesh_workflows::{Attempt, Flow, Limit, RunStatus, Stop};
+use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::fixture::{MAIN, Notes, SECOND, Site, blocked, end, eventually, ledger, simulate, until};
+use crate::{
+    fixture::{MAIN, Notes, SECOND, Site, blocked, end, eventually, ledger, simulate, until},
+    formats::backup_of,
+};
 
 /// One step of this many seconds, which notes `+ID` at its start and `-ID` at its end.
 async fn work(flow: &mut Flow, seconds: u32, limits: Vec<Limit>) -> Result<String, Stop> {
@@ -209,6 +213,31 @@ fn deleting_a_limiter_releases_the_runs_that_wait_for_it() {
             site.admin("state.test.Main", "delete", r#"{"key":"@limit/api"}"#).await;
         }
         assert_eq!(timeout(30 * SECOND, end(&waiting)).await.unwrap(), "done");
+    });
+}
+
+#[test]
+fn a_retry_queues_a_run_again_only_if_its_limiter_has_lost_it() {
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(one_at_a_time)).await;
+        let first = site.start("first", 20).await;
+        site.wait_for_notes(1).await;
+        let second = site.start("second", 500).await;
+        sleep(SECOND).await;
+        let last = site.start("last", 1).await;
+        sleep(SECOND).await;
+        second.client().retry().await.unwrap();
+        end(&first).await;
+        site.wait_for_notes(3).await;
+        assert_eq!(*site.notes.lock(), ["+first", "-first", "+second"], "it has kept its place");
+        sleep(SECOND).await;
+
+        let backup = site.back_up().await;
+        let lines = backup[1..backup.len() - 1].iter().map(|line| serde_json::from_slice(line).unwrap());
+        site.restore(backup_of(lines.filter(|it: &Value| it["row"]["key"] != "@limit/api").collect())).await;
+        site.admin("state.test.Main", "delete", r#"{"key":"@limit/api"}"#).await;
+        last.client().retry().await.unwrap();
+        assert_eq!(timeout(30 * SECOND, end(&last)).await.unwrap(), "done");
     });
 }
 

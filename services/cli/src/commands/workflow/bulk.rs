@@ -21,7 +21,7 @@ use crate::stock_calls::open_stream;
 
 /// The statuses of the runs that each command takes from a filter.
 pub(super) const CANCELLABLE: &[&str] = &["running", "waiting", "retrying", "compensating", "blocked"];
-pub(super) const RETRYABLE: &[&str] = &["blocked", "retrying"];
+pub(super) const RETRYABLE: &[&str] = &["blocked", "retrying", "waiting"];
 pub(super) const RESUMABLE: &[&str] = &["failed"];
 
 #[derive(Debug, clap::Args)]
@@ -128,7 +128,7 @@ pub(super) async fn resume(
 }
 
 pub(super) async fn retry(args: Args, output: OutputFormat) -> anyhow::Result<()> {
-    let args = args.among(RETRYABLE);
+    let args = args.among(&["blocked", "retrying"]);
     let (mut node, mut left) = (Connection::open(&args.workflow).await?, 0_usize);
     for id in args.select(&mut node, output).await? {
         let run = match node.call_run(&id, "retry", json!({})).await {
