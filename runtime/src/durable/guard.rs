@@ -1,8 +1,9 @@
 //! Checks that a store is the right one, for any service that has one.
 //!
 //! The node records the id of its store, which reveals a lost or replaced store. The store records its owner,
-//! which reveals another mesh. Both record a generation, which reveals an older copy. A registry may record the store
-//! of each service, which reveals one on another node.
+//! which reveals another mesh. Both record a generation, which reveals an older copy; the store itself reports one that
+//! lacks only writes since the last generation. A registry may record the store of each service, which reveals one on
+//! another node.
 
 mod owner;
 mod ownership;
@@ -61,6 +62,8 @@ pub struct StoreGuard {
     was_owned: AtomicBool,
     /// The count of writes when the generation was last advanced.
     recorded_writes: AtomicU64,
+    /// Whether the store has reported a rollback that its generation does not show yet.
+    has_new_rollback: AtomicBool,
     /// Whether the registry has yet to learn of an accepted store.
     owes_replacement: AtomicBool,
     refusal: OnceLock<StoreError>,
@@ -74,6 +77,9 @@ pub trait Owned: Sync {
         expected: &'a str,
         new: &'a str,
     ) -> BoxFuture<'a, Result<Option<String>, StoreError>>;
+
+    /// See [`Table::take_rollback`].
+    fn take_rollback(&self) -> BoxFuture<'_, bool>;
 }
 
 // === impl StoreGuard ===
@@ -101,6 +107,7 @@ impl StoreGuard {
             recording: tokio::sync::Mutex::default(),
             was_owned: AtomicBool::new(false),
             recorded_writes: AtomicU64::new(0),
+            has_new_rollback: AtomicBool::new(false),
             owes_replacement: AtomicBool::new(false),
             refusal: OnceLock::new(),
         }
@@ -273,6 +280,13 @@ impl StoreGuard {
             let path = folder.join(&self.file);
             record = blocking(move || StoreRecord::read(&path)).await?;
             self.record.lock().clone_from(&record);
+            if let Some(StoreRecord { id, .. }) = record.as_ref().filter(|it| it.has_seen_host_crash()) {
+                tracing::warn!(
+                    target: "qmesh::store", service = &*self.service, %id,
+                    "the host may have crashed while the node wrote to a store; if you have put a copy of the store \
+                     back, check that it has the last 2 s of writes"
+                );
+            }
         }
         Ok(record)
     }
@@ -321,6 +335,10 @@ impl Owned for Arc<dyn Table> {
         new: &'a str,
     ) -> BoxFuture<'a, Result<Option<String>, StoreError>> {
         self.swap_owner(expected, new)
+    }
+
+    fn take_rollback(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { Table::take_rollback(&**self) })
     }
 }
 

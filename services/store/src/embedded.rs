@@ -43,7 +43,10 @@ pub use self::verification::{DamagedRow, Verification};
 pub(super) use self::verify::salvage;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub use self::{block::store_block, page::store_page, record::store_journal};
-use crate::mailbox::{Applied, Batch, Row, Seq, Store, StoreError};
+use crate::{
+    mailbox::{Applied, Batch, Row, Seq, Store, StoreError},
+    position::Position,
+};
 
 /// How long to wait for a file that another process, or an earlier run of the service, still has open.
 const IN_USE_MAX: Duration = Duration::from_secs(3);
@@ -64,6 +67,7 @@ pub struct Embedded {
     /// The error that closed the store permanently, if any.
     failure: Option<StoreError>,
     is_detached: bool,
+    position: Position,
 }
 
 impl Embedded {
@@ -74,7 +78,14 @@ impl Embedded {
     /// durable service.
     #[must_use]
     pub fn in_data_dir() -> Self {
-        Self { path: None, opened: None, open: Arc::default(), failure: None, is_detached: false }
+        Self {
+            path: None,
+            opened: None,
+            open: Arc::default(),
+            failure: None,
+            is_detached: false,
+            position: Position::default(),
+        }
     }
 
     /// Uses this file, creating it if it is missing. An empty file counts as damaged.
@@ -198,6 +209,9 @@ impl Store for Embedded {
             StoreError::new("the node has no data directory; set a path with Embedded::file")
         })?;
         let rows = open_file(&path, open_rows).await?.map_err(|why| explain("mailbox", &path, &why))?;
+        self.position = Position::open(folder, rows.id()).await;
+        self.position.check(0, self.position.get().counts[0], rows.position);
+        self.position.save().await;
         self.opened = Some((path, rows.id()));
         *self.open.lock() = Some(rows);
         Ok(())
@@ -210,6 +224,10 @@ impl Store for Embedded {
     async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
         let (expected, new) = (expected.to_owned(), new.to_owned());
         self.with_rows(move |rows| rows.swap_owner(&expected, new)).await.map(Some)
+    }
+
+    fn take_rollback(&self) -> bool {
+        self.position.take_rollback()
     }
 
     fn is_detached(&self) -> bool {
@@ -237,8 +255,16 @@ impl Store for Embedded {
     }
 
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
-        let (applied, is_detached) =
-            self.with_rows(move |rows| Ok((rows.apply(batch)?, rows.is_detached()?))).await?;
+        let position = self.position.clone();
+        let apply = move |rows: &mut Rows| {
+            let (applied, is_detached) = (rows.apply(batch)?, rows.is_detached()?);
+            if !is_detached {
+                position.advance(0, rows.position);
+                position.save_blocking();
+            }
+            Ok((applied, is_detached))
+        };
+        let (applied, is_detached) = self.with_rows(apply).await?;
         if is_detached && !self.is_detached {
             tracing::error!(
                 "the mailbox file was deleted or replaced; export the messages before the node stops"

@@ -38,6 +38,7 @@ mod format;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod mailbox;
+mod position;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "postgres")]

@@ -48,6 +48,11 @@ pub trait Store: Send + 'static {
         Ok(None)
     }
 
+    /// Like [`qmesh::durable::Table::take_rollback`].
+    fn take_rollback(&self) -> bool {
+        false
+    }
+
     /// Like [`qmesh::durable::Table::has_asynchronous_standbys`].
     fn has_asynchronous_standbys(&self) -> bool {
         false

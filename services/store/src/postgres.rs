@@ -127,10 +127,10 @@ impl Store for Postgres {
         Some(self.databases[0].link.tasks.clone())
     }
 
-    async fn open(&mut self, _folder: Option<&Path>) -> Result<(), StoreError> {
+    async fn open(&mut self, folder: Option<&Path>) -> Result<(), StoreError> {
         let links = Vec::from_iter(self.databases.iter().map(|database| Arc::clone(&database.link)));
         Box::pin(shards::open(&links, Options::OPEN)).await?;
-        on_all(self.databases.iter_mut().map(Database::open).collect()).await.map(drop)
+        on_all(self.databases.iter_mut().map(|database| database.open(folder)).collect()).await.map(drop)
     }
 
     fn id(&self) -> Option<u64> {
@@ -142,6 +142,10 @@ impl Store for Postgres {
 
     fn has_asynchronous_standbys(&self) -> bool {
         self.databases.iter().any(|database| database.link.has_asynchronous_standbys())
+    }
+
+    fn take_rollback(&self) -> bool {
+        self.databases.iter().filter(|database| database.position.take_rollback()).count() > 0
     }
 
     async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {

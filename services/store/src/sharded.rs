@@ -103,6 +103,10 @@ impl Table for Sharded {
         self.shards.iter().any(|shard| shard.has_asynchronous_standbys())
     }
 
+    fn take_rollback(&self) -> bool {
+        self.shards.iter().filter(|shard| shard.take_rollback()).count() > 0
+    }
+
     /// While only the first shard is down, a read returns the last owner, so that the node stays ready.
     async fn swap_owner(&self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
         let known = self.owner.lock().clone();

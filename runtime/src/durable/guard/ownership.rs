@@ -5,7 +5,7 @@ use std::{convert::Infallible, future::pending, sync::atomic::Ordering::Relaxed,
 use qmesh_transport::CLOCK_SKEW;
 use tokio::time::{sleep, timeout};
 
-use super::{Owned, StoreGuard, StoreId, StoreRecord, owner::Owner};
+use super::{Owned, StoreGuard, StoreId, StoreRecord, owner::Owner, record::current_boot};
 use crate::{durable::store::StoreError, time::wall_clock::unix_ms};
 
 /// How often a node checks that an open store still answers and belongs to its mesh, and advances its generation after
@@ -56,9 +56,15 @@ impl StoreGuard {
 
     /// Call it after the service's last write, so that the node can tell the store from every copy that lacks one.
     pub async fn finish(&self, id: StoreId, store: &dyn Owned) {
-        if timeout(LAST_ADVANCE_MAX, self.advance_after_writes(id, store)).await.is_err() {
+        let stopped = || Some(StoreRecord { boot: None, ..self.record.lock().clone()? });
+        let why = match timeout(LAST_ADVANCE_MAX, self.advance_after_writes(id, store)).await {
+            Ok(true) => self.change_record(stopped).await.err().map(|why| why.to_string()),
+            Ok(false) => None,
+            Err(late) => Some(late.to_string()),
+        };
+        if let Some(why) = why {
             let service = &*self.service;
-            tracing::warn!(target: "qmesh::store", service, "the last generation of a store is not recorded in time");
+            tracing::warn!(target: "qmesh::store", service, why, "the last generation of a store is not recorded");
         }
     }
 
@@ -70,17 +76,19 @@ impl StoreGuard {
         pending().await
     }
 
-    /// Cancel safe: the writes count as recorded only afterwards.
-    async fn advance_after_writes(&self, id: StoreId, store: &dyn Owned) {
+    /// Returns `false` after a failure. Cancel safe: the writes count as recorded only afterwards.
+    async fn advance_after_writes(&self, id: StoreId, store: &dyn Owned) -> bool {
         let writes = self.health.writes();
         // A file without entities is still written to, for example by a backup's pause.
         let is_empty = self.record.lock().as_ref().is_some_and(|it| it.is_empty);
-        if writes != self.recorded_writes.load(Relaxed)
-            && !is_empty
-            && Box::pin(self.advance_if(id, store, false)).await
-        {
+        if writes == self.recorded_writes.load(Relaxed) || is_empty {
+            return true;
+        }
+        let has_advanced = Box::pin(self.advance_if(id, store, false)).await;
+        if has_advanced {
             self.recorded_writes.store(writes, Relaxed);
         }
+        has_advanced
     }
 
     /// Notes that the store changes, so that the node can tell it from the copies made so far. A failure is only logged,
@@ -111,7 +119,7 @@ impl StoreGuard {
         let changed = || {
             let record = self.record.lock().clone().filter(|it| it.id == id)?;
             let generation = record.generation.max(advanced.clone().unwrap_or_default());
-            Some(StoreRecord { generation, is_empty: false, ..record })
+            Some(StoreRecord { generation, boot: Some(current_boot().to_owned()), is_empty: false, ..record })
         };
         let Err(why) = self.change_record(changed).await.and(advanced) else { return true };
         let service = &*self.service;
@@ -133,12 +141,15 @@ impl StoreGuard {
             return Ok(None);
         };
         // The first generation is the time, so it exceeds any that an earlier version has removed.
-        let before = owner.generation.unwrap_or_else(|| self.node.clock().now_ms());
-        owner.generation = Some(before.max(recorded.unwrap_or(0)).saturating_add(1));
+        let now_ms = self.node.clock().now_ms();
+        let before = owner.generation.unwrap_or(now_ms).max(recorded.unwrap_or(0));
+        // So is the one after an import, which must exceed what other nodes have recorded before a rollback.
+        owner.generation = Some(if is_import { before.max(now_ms) } else { before }.saturating_add(1));
         if is_import {
+            owner.imported = owner.generation;
             owner.served.clear();
         }
-        owner.add_served_minute(self.node.clock().now_ms());
+        owner.add_served_minute(now_ms);
         // If another node has advanced it meanwhile, that serves as well.
         let after = store.swap(&stored, &owner.to_string()).await?.as_deref().and_then(parse);
         self.report_rollback(id, after.as_ref().is_some_and(|it| it.is_older_than(recorded)));
@@ -157,10 +168,19 @@ impl StoreGuard {
         let (mut objection, mut has_claimed, mut is_older) = (None, false, false);
         for _ in 0..OWNER_SWAPS_MAX {
             let Some(stored) = store.swap(&expected, &new).await? else { return Ok(false) };
+            self.has_new_rollback.fetch_or(store.take_rollback().await && recorded.is_some(), Relaxed);
             new = match Owner::parse(&stored) {
                 Some(mut found) if found.is_same_mesh(&own) => {
-                    if is_accepted && found.is_older_than(recorded) {
-                        (found.generation, objection) = (recorded, Some("it is an older copy".to_owned()));
+                    // An import while the node was down has replaced its writes anyway.
+                    let lacks_writes =
+                        self.has_new_rollback.load(Relaxed) && !(is_first && found.imported > recorded);
+                    if is_accepted && (lacks_writes || found.is_older_than(recorded)) {
+                        found.generation = found.generation.max(recorded);
+                        objection = Some("it is an older copy".to_owned());
+                    } else if lacks_writes {
+                        // Every node then reports the store, also after a restart.
+                        found.generation = Some(0);
+                        self.report_rollback(id, true);
                     }
                     (is_older, found.claim) = (found.is_older_than(recorded), None);
                     found.with_roots_of(&own).to_string()
@@ -187,6 +207,7 @@ impl StoreGuard {
             if new == stored {
                 objection.inspect(|why| self.warn_of_acceptance(id, why));
                 self.report_rollback(id, is_older);
+                self.has_new_rollback.store(false, Relaxed);
                 self.was_owned.store(true, Relaxed);
                 return Ok(true);
             }

@@ -1,6 +1,6 @@
 //! The record of the store that a service last used. It distinguishes a lost store from a first start.
 
-use std::{fmt, fs, io::ErrorKind, path::Path};
+use std::{fmt, fs, io::ErrorKind, path::Path, sync::LazyLock};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
@@ -10,6 +10,7 @@ use crate::durable::store::StoreError;
 const FORMAT: u32 = 1;
 /// A record has one path, so a larger file is none.
 const RECORD_BYTES_MAX: u64 = 8 << 10;
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The identity of a store. Serialized as a string, since JavaScript would round the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,9 +30,18 @@ pub struct StoreRecord {
     /// The latest generation that the node has given to the store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) generation: Option<u64>,
+    /// The [boot](current_boot) of the host, from the node's first write until it stops in order.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) boot: Option<String>,
     /// Whether the store is a file that has no entities, so that the node may leave it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_empty: bool,
+}
+
+/// Identifies the host's run since its last boot. Empty if the system does not tell.
+pub(super) fn current_boot() -> &'static str {
+    static BOOT: LazyLock<String> = LazyLock::new(|| fs::read_to_string(BOOT_ID).unwrap_or_default());
+    BOOT.trim()
 }
 
 // === impl StoreRecord ===
@@ -43,7 +53,7 @@ impl StoreRecord {
     /// Creates a record in the latest format.
     #[must_use]
     pub const fn new(id: StoreId, location: String) -> Self {
-        Self { format: FORMAT, id, location, address: None, generation: None, is_empty: false }
+        Self { format: FORMAT, id, location, address: None, generation: None, boot: None, is_empty: false }
     }
 
     /// Creates the record of a database. `address` may be empty if it is unknown.
@@ -65,6 +75,12 @@ impl StoreRecord {
     #[must_use]
     pub fn has_other_address_than(&self, other: &Self) -> bool {
         self.address.as_ref().zip(other.address.as_ref()).is_some_and(|(own, others)| own != others)
+    }
+
+    /// Whether the node was writing in an earlier boot. What it had not synced may then be lost, such as the position of
+    /// its last write.
+    pub(super) fn has_seen_host_crash(&self) -> bool {
+        self.boot.as_deref().is_some_and(|boot| boot.is_empty() || boot != current_boot())
     }
 
     /// Notes whether the store has no entities. In a database, other nodes may add some at any time.

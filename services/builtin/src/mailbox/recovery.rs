@@ -235,6 +235,10 @@ impl Owned for Instance {
             owner.inspect_err(|why| self.fail(why)).map_err(durable::StoreError::new)
         })
     }
+
+    fn take_rollback(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.store.lock().await.take_rollback() })
+    }
 }
 
 /// Returns the record of an open store, or `None` if the store has no identity.

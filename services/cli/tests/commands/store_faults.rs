@@ -39,7 +39,13 @@ faults! {
     losses::exports_and_imports_move_the_data_to_files_without_a_flag: postgres;
     losses::an_older_copy_is_reported_until_it_is_accepted: file, postgres;
     losses::a_copy_of_a_running_store_is_older_after_a_write_and_a_stop: file;
-    losses::a_copy_of_a_running_store_is_older_after_a_write_and_a_later_crash: file;
+    losses::a_copy_of_a_running_store_is_older_after_a_write_and_a_crash: file, postgres;
+    losses::a_copy_is_older_after_a_later_crash_of_the_host: file;
+    losses::only_a_crash_of_the_host_leaves_a_doubt_about_the_last_writes: file;
+    losses::the_latest_copy_ends_the_finding: file;
+    losses::an_import_ends_the_finding_also_for_a_node_that_was_down: postgres;
+    losses::a_database_that_loses_the_last_write_under_its_nodes_is_older: postgres;
+    losses::a_copy_with_every_write_is_not_older_after_a_crash: file, postgres;
     losses::another_mesh_is_refused_until_it_accepts_the_stores: file, postgres;
     losses::a_store_that_is_replaced_under_its_node_confirms_nothing: file, postgres;
     losses::a_damaged_file_confirms_nothing_and_does_not_open_again: file;

@@ -38,6 +38,8 @@ pub(super) struct Journal {
     /// The total length of the records, and how much of that is synced.
     length: usize,
     synced: usize,
+    /// The number of changes in the records.
+    changes: usize,
     /// The record bytes in the last page. Writes cover whole pages, so the next write starts with these
     /// bytes.
     tail: Vec<u8>,
@@ -72,6 +74,12 @@ struct Trailer {
     synced: usize,
 }
 
+/// The [position](crate::position) of a file whose journal has this many changes after a table commit. The journal has
+/// no room for 2^24 of them.
+pub(super) const fn position(commit: u64, changes: usize) -> u64 {
+    commit << 24 | changes as u64
+}
+
 // === impl Journal ===
 
 impl Journal {
@@ -82,6 +90,7 @@ impl Journal {
             epoch,
             length: 0,
             synced: 0,
+            changes: 0,
             tail: Vec::new(),
             sectors: Vec::new(),
             is_dirty: false,
@@ -123,7 +132,7 @@ impl Journal {
         // Flush, so that an unsynced record survives a process crash.
         self.disk.flush(0, usize::MAX)?;
         self.tail.drain(..self.tail.len() - end % PAGE_DATA_BYTES);
-        (self.length, self.is_dirty) = (end, true);
+        (self.length, self.changes, self.is_dirty) = (end, self.changes + changes.len(), true);
         self.modified = self.disk.modified()?;
         Ok(true)
     }
@@ -156,7 +165,11 @@ impl Journal {
     /// file records that commit.
     pub(super) fn restart(&mut self, commit: u64) {
         self.tail.clear();
-        (self.epoch.commit, self.length, self.synced, self.is_dirty) = (commit, 0, 0, true);
+        (self.epoch.commit, self.length, self.synced, self.changes, self.is_dirty) = (commit, 0, 0, 0, true);
+    }
+
+    pub(super) const fn position(&self) -> u64 {
+        position(self.epoch.commit, self.changes)
     }
 }
 

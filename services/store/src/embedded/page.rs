@@ -86,13 +86,14 @@ impl<'a> Key<'a> {
     }
 }
 
-/// Reads any bytes as a page, and as the head of the file.
+/// Reads any bytes as a page, as the head of the file, and as the node's position in it.
 ///
 /// # Panics
 /// If a parsed range is outside the page.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn store_page(bytes: &[u8]) {
     drop(super::head::ParsedHead::parse(bytes));
+    assert!(crate::position::Record::parse(bytes).is_none() || bytes.len() == 48);
     for width in [None, Some(8)] {
         let pairs = pairs(bytes, width).unwrap_or_default();
         assert!(

@@ -9,7 +9,7 @@ use super::{
     file::Disk,
     head::{Head, ParsedHead, State},
     inspection::Inspection,
-    journal::Journal,
+    journal::{Journal, position},
     memtable::{LatestChange, Memtable},
     pages::{PageSums, Pages},
     record::Epoch,
@@ -32,6 +32,8 @@ pub(super) struct Rows {
     memtable: Memtable,
     /// Whether the last batch was empty.
     is_idle: bool,
+    /// The position after the last synced changes. Before the first, the one that the file had before it was opened.
+    pub(super) position: u64,
 }
 
 impl Rows {
@@ -47,6 +49,7 @@ impl Rows {
         let inspection = Inspection::of_mailboxes(&disk, parsed_head)?.check()?;
         let damaged = rewrites_for_damaged_rows(&disk, parsed_head, &inspection)?;
         let Inspection { snapshot, sums, mut replay, has_damaged_sectors, .. } = inspection;
+        let position = position(snapshot.commit().unwrap_or(0), replay.changes.len());
         replay.changes.extend(damaged);
         let mut head = parsed_head.head().unwrap_or_else(Head::new);
         if head.state != State::Opening {
@@ -59,7 +62,7 @@ impl Rows {
         disk.sync_data().map_err(io::Error::from)?;
         let pages = Pages::new(disk.clone(), sums);
         snapshot.install(&pages)?;
-        Self::start(disk, head, pages, &replay.changes, has_damaged_sectors)
+        Ok(Self { position, ..Self::start(disk, head, pages, &replay.changes, has_damaged_sectors)? })
     }
 
     fn start(
@@ -81,7 +84,7 @@ impl Rows {
         head.write(&disk)?;
         disk.sync_data().map_err(io::Error::from)?;
         let journal = Journal::new(disk.clone(), Epoch { salt: head.salt, commit });
-        Ok(Self { disk, head, tables, journal, memtable: Memtable::default(), is_idle: false })
+        Ok(Self { disk, head, tables, journal, memtable: Memtable::default(), is_idle: false, position: 0 })
     }
 
     pub(super) const fn id(&self) -> u64 {
@@ -100,6 +103,9 @@ impl Rows {
             self.commit_memtable()?;
         } else if is_synced {
             self.journal.sync()?;
+        }
+        if is_synced && !changes.is_empty() {
+            self.position = self.journal.position();
         }
         if was_idle && self.is_idle {
             self.compact()?;

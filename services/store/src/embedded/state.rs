@@ -32,6 +32,7 @@ pub(super) use self::{
     scan::{has_entities, verify},
 };
 use super::{Embedded, file};
+use crate::position::Position;
 
 struct FileTable {
     id: u64,
@@ -42,6 +43,7 @@ struct Shared {
     path: PathBuf,
     service: String,
     status: Mutex<Status>,
+    position: Position,
 }
 
 enum Status {
@@ -83,8 +85,11 @@ impl Store for Embedded {
             .await
             .map_err(StoreError::new)?
             .map_err(|why| explain(&path, &why))?;
+        let position = Position::open(place.folder, file.id()).await;
+        position.check(0, position.get().counts[0], file.position());
+        position.save().await;
         let (id, status) = (file.id(), Status::Open(Arc::new(file)).into());
-        let shared = Arc::new(Shared { path, service: place.service.to_owned(), status });
+        let shared = Arc::new(Shared { path, service: place.service.to_owned(), status, position });
         Ok(Arc::new(FileTable { id, shared }))
     }
 }
@@ -116,6 +121,8 @@ impl Shared {
         if file.id() != id {
             return Err(StoreError::new(format!("{} was replaced; restart the node", self.path.display())));
         }
+        self.position.check(0, self.position.get().counts[0], file.position());
+        self.position.save_blocking();
         *status = Status::Open(Arc::clone(&file));
         Ok(file)
     }
@@ -181,7 +188,14 @@ impl Table for FileTable {
 
     async fn commit(&self, operations: Vec<Operation>) -> Result<Vec<Applied>, StoreError> {
         if operations.iter().any(|it| matches!(it.action, Action::Write(..))) {
-            self.run_attached(|file| file.commit(operations)).await
+            let position = self.shared.position.clone();
+            self.run_attached(move |file| {
+                let applied = file.commit(operations)?;
+                position.advance(0, file.position());
+                position.save_blocking();
+                Ok(applied)
+            })
+            .await
         } else {
             self.run(|file| file.commit(operations)).await
         }
@@ -190,6 +204,10 @@ impl Table for FileTable {
     async fn swap_owner(&self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
         let (expected, new) = (expected.to_owned(), new.to_owned());
         self.run_attached(move |file| file.swap_owner(&expected, new)).await.map(Some)
+    }
+
+    fn take_rollback(&self) -> bool {
+        self.shared.position.take_rollback()
     }
 
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

@@ -1,9 +1,12 @@
 //! The mailboxes in one database, which may be a shard.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use super::{link::Link, rows, session::Session, shards::Heartbeat, tables};
-use crate::mailbox::{Applied, Batch, Row, Seq, StoreError};
+use crate::{
+    mailbox::{Applied, Batch, Row, Seq, StoreError},
+    position::{Position, Record},
+};
 
 pub(super) struct Database {
     pub(super) link: Arc<Link>,
@@ -11,31 +14,46 @@ pub(super) struct Database {
     pub(super) id: Option<u64>,
     session: Option<Session>,
     heartbeat: Option<Heartbeat>,
+    /// The session's holder, and the number of its last synced changes.
+    pub(super) position: Position,
 }
 
 impl Database {
     pub(super) fn new(link: Link) -> Self {
-        Self { link: Arc::new(link), id: None, session: None, heartbeat: None }
+        Self { link: Arc::new(link), id: None, session: None, heartbeat: None, position: Position::default() }
     }
 
     fn session(&mut self) -> Result<&mut Session, StoreError> {
         self.session.as_mut().ok_or_else(|| StoreError::new("the store is closed"))
     }
 
-    pub(super) async fn open(&mut self) -> Result<(), StoreError> {
+    pub(super) async fn open(&mut self, folder: Option<&Path>) -> Result<(), StoreError> {
         let session = Box::pin(Session::open(Arc::clone(&self.link), self.id)).await?;
         if self.id.is_none() {
             self.link.warn_if_unsafe();
+            self.position = Position::open(folder, session.id).await;
         }
         self.id = Some(session.id);
         self.heartbeat = Heartbeat::start(&self.link);
-        // Check that the previous session's commits survived. The instance reloads its mailboxes anyway, so
-        // this log line is the only sign of commits lost in an outage.
+        // Check that the previous session's commits survived. The instance reloads its mailboxes anyway, and
+        // the position covers only synced changes, so this log line is the only sign of lost buffered sends.
         if let Some(mut earlier) = self.session.replace(session)
             && let Err(why) = Box::pin(earlier.check_commits()).await
         {
             tracing::error!(%why, "the database differs from what this node last wrote");
         }
+        Box::pin(self.check_position()).await
+    }
+
+    /// Compares the counter of the node's previous session with its position, and continues with the new session.
+    async fn check_position(&mut self) -> Result<(), StoreError> {
+        let Record { writer, counts: [expected, _], .. } = self.position.get();
+        let session = self.session()?;
+        let (holder, found) = (session.holder, session.retire(writer.cast_signed()).await?);
+        // A copy without that counter is older than the session, and so than its first generation.
+        self.position.check(0, expected, found.map_or(expected, i64::cast_unsigned));
+        self.position.change_writer(holder.cast_unsigned());
+        self.position.save().await;
         Ok(())
     }
 
@@ -82,14 +100,21 @@ impl Database {
         // Sync read-only batches too: losing a commit in a crash restarts the service, which is too costly
         // for a read.
         let is_synced = batch.is_synced || batch.changes.is_empty();
+        let has_synced_changes = batch.is_synced && !batch.changes.is_empty();
         let batch = &rows::Merged::new(&batch, session.holder);
-        session
+        let applied = session
             .commit(
                 is_synced,
                 |connection| batch.read(connection),
                 |connection, applied| batch.write(connection, applied.lost.clone()),
             )
-            .await
+            .await?;
+        if has_synced_changes {
+            let number = session.confirmed.cast_unsigned();
+            self.position.advance(0, number);
+            self.position.save().await;
+        }
+        Ok(applied)
     }
 
     pub(super) async fn close(&mut self) {

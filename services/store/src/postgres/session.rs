@@ -27,15 +27,18 @@ use super::{
 };
 use crate::mailbox::StoreError;
 
-/// How long the counter of an idle session is guaranteed to exist. It is deleted after an hour.
+/// How long the counter of an idle session is guaranteed to exist. It is deleted an hour after its `since`.
 const COUNTER_LIFETIME: Duration = Duration::from_secs(50 * 60);
 
 /// Increments the session's counter. Returns the number of this transaction, and the identity of the store.
-/// Both numbers are kept in the column `holder` of special rows.
+/// Both numbers are kept in the column `holder` of special rows. The counter stays for a month, so that the node can
+/// still check it after a crash.
 const INCREMENT_COUNTER: &str = "
-    INSERT INTO qmesh_mailboxes AS counter VALUES ($1, $2, now())
-    ON CONFLICT (name) DO UPDATE SET holder = counter.holder + 1, since = now()
+    INSERT INTO qmesh_mailboxes AS counter VALUES ($1, $2, now() + interval '30 days')
+    ON CONFLICT (name) DO UPDATE SET holder = counter.holder + 1, since = excluded.since
     RETURNING holder, (SELECT holder FROM qmesh_mailboxes WHERE name = $3)";
+/// Returns the counter of an earlier session, and lets it expire.
+const RETIRE_COUNTER: &str = "UPDATE qmesh_mailboxes SET since = now() WHERE name = $1 RETURNING holder";
 const ID: &str = "SELECT (SELECT holder FROM qmesh_mailboxes WHERE name = $1)";
 
 /// An open store.
@@ -46,7 +49,7 @@ pub(super) struct Session {
     /// The random id of this session in `qmesh_mailboxes`.
     pub(super) holder: i64,
     /// The number of the last transaction whose commit was confirmed.
-    confirmed: i64,
+    pub(super) confirmed: i64,
     confirmed_at: Instant,
 }
 
@@ -54,6 +57,10 @@ pub(super) struct Session {
 struct Unconfirmed<T> {
     number: i64,
     result: T,
+}
+
+fn counter_of(holder: i64) -> String {
+    format!("qmesh commits of {holder}")
 }
 
 // === impl Session ===
@@ -121,9 +128,15 @@ impl Session {
         self.commit(true, |_| async { Ok(()) }, |_, ()| async { Ok(()) }).await
     }
 
+    /// Returns the number of transactions that an earlier session has committed, unless its counter has expired.
+    pub(super) async fn retire(&self, holder: i64) -> Result<Option<i64>, Failure> {
+        let rows = self.query("", RETIRE_COUNTER, &[(&counter_of(holder), Type::TEXT)]).await?;
+        Ok(rows.first().map(|row| row.try_get(0)).transpose()?)
+    }
+
     /// Returns the number of the transaction that has begun.
     async fn count(&self, client: &Client) -> Result<i64, Failure> {
-        let (counter, next) = (format!("qmesh commits of {}", self.holder), self.confirmed + 1);
+        let (counter, next) = (counter_of(self.holder), self.confirmed + 1);
         // The initial value of the counter, if its row is missing. After a long idle time the row may have
         // been deleted, so a missing row is then no evidence of lost commits.
         let first = if self.confirmed_at.elapsed() < COUNTER_LIFETIME { 1 } else { next };

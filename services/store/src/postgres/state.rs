@@ -5,6 +5,7 @@
 mod backup;
 mod columns;
 mod commit;
+mod counters;
 mod owner;
 mod replies;
 mod schema;
@@ -14,7 +15,7 @@ mod terms;
 #[cfg(unix)]
 pub(super) mod tests;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -38,7 +39,7 @@ use super::{
     link::{Lane, Link, Options},
     shards::{self, Heartbeat},
 };
-use crate::sharded::Sharded;
+use crate::{position::Position, sharded::Sharded};
 
 /// How long opening and the periodic scans wait for a server. Their error tells `doctor` the cause of an outage.
 const REPORTED_OUTAGE: Duration = Duration::from_secs(5);
@@ -91,7 +92,10 @@ impl Store for Postgres {
         let (links, mut opening) = (self.new_links(), Vec::new());
         Box::pin(shards::open(&links, OPENING)).await?;
         for link in links {
-            opening.push(PostgresTable::open(link, place.service));
+            opening.push(async move {
+                let table = PostgresTable::open(link, place.service, place.folder).await?;
+                table.committer.counters.resume(&table.link).await.map(|()| table)
+            });
         }
         let tables = try_join_all(opening).await?.into_iter();
         let mut tables = Vec::from_iter(tables.map(|table| Arc::new(table) as Arc<dyn Table>));
@@ -115,7 +119,7 @@ impl From<Failure> for StoreError {
 }
 
 impl PostgresTable {
-    async fn open(link: Arc<Link>, service: &str) -> Result<Self, Failure> {
+    async fn open(link: Arc<Link>, service: &str, folder: Option<&Path>) -> Result<Self, Failure> {
         let is_shard = link.settings.shard.is_some();
         let store =
             link.run(OPENING, |connection| async move {
@@ -123,7 +127,8 @@ impl PostgresTable {
             })
             .await?;
         link.warn_if_unsafe();
-        let (committer, replies) = (Committer::new(store), Lookups::new(store));
+        let position = Position::open(folder, store.cast_unsigned()).await;
+        let (committer, replies) = (Committer::new(store, position), Lookups::new(store));
         Ok(Self { store, _heartbeat: Heartbeat::start(&link), link, committer, replies })
     }
 
@@ -165,6 +170,10 @@ impl Table for PostgresTable {
 
     async fn swap_owner(&self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
         self.replace_owner(expected, new).await.map(Some)
+    }
+
+    fn take_rollback(&self) -> bool {
+        self.committer.counters.position.take_rollback()
     }
 
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
@@ -221,6 +230,8 @@ impl Table for PostgresTable {
         until: u64,
         limit: usize,
     ) -> Result<Vec<(u64, String)>, StoreError> {
+        // The node scans each shard once a second, and does not wait for that elsewhere.
+        Box::pin(self.committer.counters.check_after_writes(&self.link)).await?;
         let ([time, until, limit], key) = ([after.0, until, limit as u64].map(bigint), after.1.as_bytes());
         let parameters: &[Parameter<'_>] =
             &[(&time, Type::INT8), (&key, Type::BYTEA), (&until, Type::INT8), (&limit, Type::INT8)];

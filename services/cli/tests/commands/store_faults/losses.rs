@@ -106,33 +106,141 @@ pub(super) async fn an_older_copy_is_reported_until_it_is_accepted(mut scene: Sc
 }
 
 pub(super) async fn a_copy_of_a_running_store_is_older_after_a_write_and_a_stop(mut scene: Scene) {
-    copy_between_writes(&mut scene).await;
+    let restore = copy_between_writes(&mut scene).await;
     scene.stop().await;
-    assert_the_copies_are_older(scene).await;
+    restore(&scene);
+    assert_the_stores_are_older(scene).await;
 }
 
-pub(super) async fn a_copy_of_a_running_store_is_older_after_a_write_and_a_later_crash(mut scene: Scene) {
-    copy_between_writes(&mut scene).await;
+pub(super) async fn a_copy_of_a_running_store_is_older_after_a_write_and_a_crash(mut scene: Scene) {
+    let restore = copy_between_writes(&mut scene).await;
+    scene.kill().await;
+    restore(&scene);
+    assert_the_stores_are_older(scene).await;
+}
+
+/// Only the generation is synced, so the recorded positions may be lost.
+pub(super) async fn a_copy_is_older_after_a_later_crash_of_the_host(mut scene: Scene) {
+    let restore = copy_between_writes(&mut scene).await;
     // Each node checks its stores every 2 s.
     tokio::time::sleep(Duration::from_secs(5)).await;
     scene.kill().await;
-    assert_the_copies_are_older(scene).await;
+    crash_the_host(&scene);
+    restore(&scene);
+    assert_the_stores_are_older(scene).await;
 }
 
-async fn copy_between_writes(scene: &mut Scene) {
+pub(super) async fn only_a_crash_of_the_host_leaves_a_doubt_about_the_last_writes(mut scene: Scene) {
     write_each(scene.start().await).await;
-    scene.signal("STOP");
+    scene.stop().await;
+    crash_the_host(&scene);
+    assert_eq!(warnings_at_start(&mut scene).await, 0, "after a stop");
+    assert_eq!(warnings_at_start(&mut scene).await, 0, "after a crash of the process");
+    crash_the_host(&scene);
+    assert_eq!(warnings_at_start(&mut scene).await, 2);
+}
+
+/// Counts the nodes that warn of a crash of the host, and kills the nodes after a write.
+async fn warnings_at_start(scene: &mut Scene) -> usize {
+    write_each(scene.start().await).await;
+    let mut count = 0;
+    for node in ["replicas", "post"] {
+        let logs = scene.host.run(&["logs", "--node", node, "--of", node, "may have crashed"]).await;
+        assert_eq!(logs.code, 0, "{logs:?}");
+        count += usize::from(logs.stdout.contains("may have crashed"));
+    }
+    scene.kill().await;
+    count
+}
+
+/// Loses the unsynced files of the nodes, and changes the id of the boot.
+fn crash_the_host(scene: &Scene) {
+    files(scene, ".position").iter().for_each(|file| fs::write(file, "").unwrap());
+    for file in files(scene, ".json") {
+        fs::write(&file, fs::read_to_string(&file).unwrap().replace(r#""boot":""#, r#""boot":"0"#)).unwrap();
+    }
+}
+
+pub(super) async fn the_latest_copy_ends_the_finding(mut scene: Scene) {
+    let restore = copy_between_writes(&mut scene).await;
+    scene.kill().await;
+    let latest =
+        Vec::from_iter(files(&scene, ".db").into_iter().map(|file| (fs::read(&file).unwrap(), file)));
+    restore(&scene);
+    let caller = scene.start().await;
+    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+    caller.shutdown().await;
+    scene.kill().await;
+    latest.iter().for_each(|(content, file)| fs::write(file, content).unwrap());
+    write_each(scene.start().await).await;
+    ids_of(&scene, "store_rolled_back", 0).await;
+}
+
+pub(super) async fn an_import_ends_the_finding_also_for_a_node_that_was_down(mut scene: Scene) {
+    let restore = copy_between_writes(&mut scene).await;
+    scene.kill().await;
+    let records = [files(&scene, ".position"), files(&scene, ".json")].concat().into_iter();
+    let records = records.filter(|file| file.file_name().unwrap().to_str().unwrap().starts_with("store-"));
+    let records = Vec::from_iter(records.map(|file| (fs::read(&file).unwrap(), file)));
+    restore(&scene);
+    let caller = scene.start().await;
+    backups(&scene, "export").await;
+    for (service, node) in DURABLE_SERVICES.into_iter().zip(["counters", "replicas", "replicas"]) {
+        scene.host.json(&["state", "import", service, service, "--replace", "--node", node]).await;
+    }
+    caller.shutdown().await;
+    scene.kill().await;
+    records.iter().for_each(|(content, file)| fs::write(file, content).unwrap());
+    write_each(scene.start().await).await;
+    // The one of the mailboxes remains.
+    ids_of(&scene, "store_rolled_back", 1).await;
+}
+
+pub(super) async fn a_database_that_loses_the_last_write_under_its_nodes_is_older(mut scene: Scene) {
+    let restore = copy_between_writes(&mut scene).await;
+    restore(&scene);
+    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+}
+
+pub(super) async fn a_copy_with_every_write_is_not_older_after_a_crash(mut scene: Scene) {
+    write_each(scene.start().await).await;
+    scene.kill().await;
+    let restore = copy(&scene);
+    restore(&scene);
+    write_each(scene.start().await).await;
+    ids_of(&scene, "store_rolled_back", 0).await;
+}
+
+/// Returns a function that puts the copies back.
+fn copy(scene: &Scene) -> impl FnOnce(&Scene) + use<> {
     for file in files(scene, ".db") {
         fs::copy(&file, file.with_extension("copy")).unwrap();
     }
-    scene.signal("CONT");
-    write_each(scene.caller().await).await;
+    let script = scene.has_database().then(|| scene.database().dump());
+    move |scene| {
+        files(scene, ".copy").iter().for_each(|copy| move_file(copy, copy.with_extension("db")));
+        script.inspect(|script| scene.database().sql(script));
+    }
 }
 
-async fn assert_the_copies_are_older(mut scene: Scene) {
-    files(&scene, ".copy").iter().for_each(|copy| move_file(copy, copy.with_extension("db")));
-    let _caller = scene.start().await;
-    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+async fn copy_between_writes(scene: &mut Scene) -> impl FnOnce(&Scene) + use<> {
+    write_each(scene.start().await).await;
+    let caller = scene.caller().await;
+    scene.signal("STOP");
+    let restore = copy(scene);
+    scene.signal("CONT");
+    write_each(caller).await;
+    restore
+}
+
+/// The second start shows that the finding is stored.
+async fn assert_the_stores_are_older(mut scene: Scene) {
+    for _ in 0..2 {
+        let caller = scene.start().await;
+        ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+        caller.shutdown().await;
+        scene.kill().await;
+    }
 }
 
 pub(super) async fn another_mesh_is_refused_until_it_accepts_the_stores(mut scene: Scene) {

@@ -1,7 +1,14 @@
 //! An open state file. A commit is one synced write to the journal. A checkpoint commits the tables, and so
 //! empties the journal.
 
-use std::{collections::HashMap, io, sync::Arc};
+use std::{
+    collections::HashMap,
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+};
 
 use parking_lot::{Mutex, MutexGuard};
 use qmesh::{
@@ -17,7 +24,7 @@ use crate::{
     embedded::{
         file::{Disk, damage},
         inspection::Inspection,
-        journal::Journal,
+        journal::{Journal, position},
         pages::{PageSums, Pages},
         record::Epoch,
     },
@@ -33,6 +40,8 @@ pub(super) struct OpenFile {
     /// Held for a whole commit. Readers need only `tables`, so they do not wait for a sync.
     writer: Mutex<Writer>,
     tables: Mutex<Tables>,
+    /// The position after the last write. Before the first, the one that the file had before it was opened.
+    position: AtomicU64,
 }
 
 struct Writer {
@@ -61,6 +70,7 @@ impl OpenFile {
         let (head, inspection) = Head::inspect(&disk)?;
         let Inspection { snapshot, sums, replay, has_damaged_sectors, .. } = inspection.check()?;
         let head = head.expect("a damaged head is a problem").for_service(service)?;
+        let position = position(snapshot.meta("epoch").unwrap_or(0), replay.changes.len()).into();
         let writes = replay.changes.into_iter().map(write_of).collect::<io::Result<Vec<_>>>()?;
         // After a kill, the checkpoint that becomes the only one may still be only in the page cache.
         disk.sync_data().map_err(io::Error::from)?;
@@ -68,7 +78,7 @@ impl OpenFile {
         snapshot.install(&pages)?;
         let tables = Tables::open(pages)?;
         tables.write(&writes)?;
-        Self::start(tables, disk, head, has_damaged_sectors)
+        Ok(Self { position, ..Self::start(tables, disk, head, has_damaged_sectors)? })
     }
 
     /// Starts a new epoch, so that no record after a torn one is ever replayed.
@@ -86,7 +96,14 @@ impl OpenFile {
         let journal = Journal::new(disk.clone(), Epoch { salt: head.id, commit: head.checkpoint });
         // Tokens from before a reopening must not become valid again.
         let writer = Writer { journal, tokens: HashMap::new(), last_token: rand::random::<u64>() >> 1 };
-        Ok(Self { disk, head, owner: tables.owner()?.into(), writer: writer.into(), tables: tables.into() })
+        Ok(Self {
+            disk,
+            head,
+            owner: tables.owner()?.into(),
+            writer: writer.into(),
+            tables: tables.into(),
+            position: 0.into(),
+        })
     }
 
     fn checkpoint(&self, journal: &mut Journal, tables: &mut Tables) -> Result<(), redb::Error> {
@@ -99,6 +116,10 @@ impl OpenFile {
 
     pub(super) const fn id(&self) -> u64 {
         self.head.id
+    }
+
+    pub(super) fn position(&self) -> u64 {
+        self.position.load(Relaxed)
     }
 
     /// Returns the result of `work`, or `None` if the next start would not find the file.
@@ -185,6 +206,7 @@ impl OpenFile {
         if !is_in_journal {
             self.checkpoint(journal, &mut tables)?;
         }
+        self.position.store(journal.position(), Relaxed);
         Ok(results)
     }
 

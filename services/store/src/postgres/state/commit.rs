@@ -21,12 +21,16 @@ use tokio_postgres::types::Type;
 
 use super::{
     columns::bytes,
+    counters::Counters,
     statement::{self, Statement},
 };
-use crate::postgres::{
-    connection::Parameter,
-    failure::Failure,
-    link::{Lane, Link, Options},
+use crate::{
+    position::Position,
+    postgres::{
+        connection::Parameter,
+        failure::Failure,
+        link::{Lane, Link, Options},
+    },
 };
 
 /// A commit with this many rows uses both connections. A transaction costs the server as much as 16 rows.
@@ -44,14 +48,21 @@ pub(super) struct Committer {
     next_token: AtomicI64,
     /// The row's token, by the key and the token of each unreleased claim that has written. A commit holds the lock.
     stored_tokens: Mutex<HashMap<(Arc<str>, u64), u64>>,
+    pub(super) counters: Counters,
 }
 
 // === impl Committer ===
 
 impl Committer {
-    pub(super) fn new(store: i64) -> Self {
+    pub(super) fn new(store: i64, position: Position) -> Self {
         let first_token = rand::random_range(1..i64::MAX / 2);
-        Self { store, first_token, next_token: first_token.into(), stored_tokens: Mutex::default() }
+        Self {
+            store,
+            first_token,
+            next_token: first_token.into(),
+            stored_tokens: Mutex::default(),
+            counters: Counters::new(store, position),
+        }
     }
 
     /// The tokens that this table has issued.
@@ -118,11 +129,17 @@ impl Committer {
         }
         let statement = &Box::new(Statement::new(operations));
         let options = Options { lane, is_pipelined: true, settings: statement::PLANNING, ..Options::WRITE };
-        link.run(options, |connection| async move {
+        let counter = &self.counters.get(lane);
+        let attempt = |connection: Arc<_>| async move {
             // Each attempt claims with a new token. Otherwise a late attempt could revive a fenced activation.
-            statement.commit(&connection, self.store, self.next_token.fetch_add(1, Relaxed), token).await
-        })
-        .await
+            let claim_token = self.next_token.fetch_add(1, Relaxed);
+            statement.commit(&connection, self.store, claim_token, token, counter).await
+        };
+        let (results, count) = link.run(options, attempt).await?;
+        if let Some(count) = count {
+            self.counters.confirm(counter, count).await;
+        }
+        Ok(results)
     }
 
     /// Reads the records that the claims have returned as empty. No row is locked meanwhile.

@@ -4,7 +4,10 @@ use bytes::Bytes;
 use qmesh::durable::{Action, Applied, Operation};
 use tokio_postgres::types::Type;
 
-use super::columns::bigint;
+use super::{
+    columns::bigint,
+    counters::{self, Counter},
+};
 use crate::postgres::{
     connection::{Connection, EXPECT_COMMIT, Parameter},
     failure::Failure,
@@ -50,6 +53,8 @@ const WRITES: Part = Part {
         RETURNING e.key, number)",
     results: "ARRAY(SELECT number::oid FROM written) AS written, ",
 };
+const COUNTER: Part =
+    Part { expressions: counters::INCREMENT, results: "(SELECT count FROM counted) AS counted, " };
 const REPLIES: Part = Part {
     expressions: "replied AS (
         INSERT INTO qmesh_replies SELECT $1, new.* FROM unnest($8, $9, $10, $11) AS new (key, id, expires, reply)
@@ -157,16 +162,19 @@ impl<'a> Statement<'a> {
         new
     }
 
-    /// Runs the statement and commits. Claims and writes store the given tokens.
+    /// Runs the statement and commits. Claims and writes store the given tokens. Also returns the counter after a
+    /// write.
     pub(super) async fn commit(
         &self,
         connection: &Connection,
         store: i64,
         claim_token: i64,
         write_token: i64,
-    ) -> Result<Vec<Applied>, Failure> {
+        counter: &Counter,
+    ) -> Result<(Vec<Applied>, Option<u64>), Failure> {
         let Self { claims, writes, replies, rows, checks, .. } = self;
-        let parameters: [Parameter<'_>; 21] = [
+        let lane = counter.lane.to_string();
+        let parameters: [Parameter<'_>; 24] = [
             (&store, Type::INT8),
             (&claims.keys, Type::BYTEA_ARRAY),
             (&claim_token, Type::INT8),
@@ -188,6 +196,9 @@ impl<'a> Statement<'a> {
             (&self.cleared, Type::BYTEA_ARRAY),
             (&write_token, Type::INT8),
             (&RETURNED_BYTES_MAX, Type::INT8),
+            (&counter.writer.as_bytes(), Type::BYTEA),
+            (&lane.as_bytes(), Type::BYTEA),
+            (&bigint(counter.count), Type::INT8),
         ];
         let row = connection.commit_with_prepared(&self.text(), &parameters).await?.pop();
         let row = row.ok_or_else(|| Failure::Permanent("a commit has returned no result".to_owned()))?;
@@ -207,7 +218,8 @@ impl<'a> Statement<'a> {
                 }
             }
         }
-        Ok(results)
+        let count = if writes.keys.is_empty() { None } else { row.try_get::<_, Option<i64>>("counted")? };
+        Ok((results, count.map(i64::cast_unsigned)))
     }
 
     /// Joins the parts that are needed. Planning all of them takes longer than writing 32 rows.
@@ -215,6 +227,7 @@ impl<'a> Statement<'a> {
         let parts = [
             (!self.claims.keys.is_empty()).then_some(CLAIMS),
             (!self.writes.keys.is_empty()).then_some(WRITES),
+            (!self.writes.keys.is_empty()).then_some(COUNTER),
             (!self.replies.keys.is_empty()).then_some(REPLIES),
             (!self.rows.keys.is_empty()).then_some(ROWS),
             (!self.cleared.is_empty()).then_some(CLEARED_ROWS),

@@ -13,7 +13,7 @@ use crate::postgres::dialer;
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(in crate::postgres) async fn open(url: &str) -> PostgresTable {
-    PostgresTable::open(Postgres::at(url).unwrap().new_links().remove(0), "test.Table").await.unwrap()
+    PostgresTable::open(Postgres::at(url).unwrap().new_links().remove(0), "test.Table", None).await.unwrap()
 }
 
 fn on(key: &str, action: Action) -> Operation {
@@ -220,8 +220,9 @@ async fn a_late_attempt_is_fenced_and_so_is_an_entity_whose_write_was_lost() {
     let commit = async |record| table.commit(vec![on("a", write(token, record))]).await.unwrap();
     let (first, first_token) = ([on("a", write(token, "1"))], table.committer.tokens().end);
     let (statement, store) = (&statement::Statement::new(&first), table.store);
-    let attempt =
-        |connection: Arc<_>| async move { statement.commit(&connection, store, 0, first_token).await };
+    let attempt = |connection: Arc<_>| async move {
+        Ok(statement.commit(&connection, store, 0, first_token, &counters::Counter::default()).await?.0)
+    };
     assert_eq!(commit("1").await, [Applied::Done]);
     assert_eq!(table.link.run(Options::WRITE, attempt).await.unwrap(), [Applied::Done]);
     let restore = server.dump();
@@ -332,8 +333,20 @@ async fn a_later_format_or_a_missing_table_is_refused() {
     ] {
         server.sql(change);
         let link = Postgres::at(&server.url()).unwrap().new_links().remove(0);
-        let error = PostgresTable::open(link, "test.Table").await.map(drop).unwrap_err().to_string();
+        let error = PostgresTable::open(link, "test.Table", None).await.map(drop).unwrap_err().to_string();
         assert!(error.contains(advice), "{error}");
     }
     assert_eq!(server.query("SELECT format FROM qmesh_stores"), "99");
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_new_node_removes_the_oldest_counters_beyond_the_limit() {
+    let server = Server::start();
+    let table = open(&server.url()).await;
+    let counters =
+        format!("-{}, day::text::bytea, '0', day, '1' FROM generate_series(1, 10005) AS day", table.store);
+    server.sql(&format!("INSERT INTO qmesh_replies SELECT {counters}"));
+    table.committer.counters.resume(&table.link).await.unwrap();
+    assert_eq!(server.query("SELECT min(expires) || ' ' || count(*) FROM qmesh_replies").trim(), "6 10000");
 }
