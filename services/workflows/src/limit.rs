@@ -154,12 +154,9 @@ impl Operation<'_> {
 
     fn request(self, limiter: String, bounds: Bounds) -> Ticket {
         let id = format!("{}-{:016x}", self.number, self.execution.node.random());
-        let ticket = Ticket { limiter, id, granted_ms: None };
+        let ticket = Ticket { limiter, id, granted_ms: None, bounds };
         self.update(|entry| entry.tickets.push(ticket.clone()));
-        let mut inner = self.execution.inner.lock();
-        let exchange = inner.exchanges.entry(ticket.limiter.clone()).or_default();
-        exchange.bounds = Some(bounds);
-        exchange.requested.push(ticket.id.clone());
+        ticket.request(&mut self.execution.inner.lock().exchanges);
         ticket
     }
 }

@@ -31,6 +31,17 @@ pub(crate) struct Ticket {
     pub(crate) id: String,
     /// When the operation has taken the grant.
     pub(crate) granted_ms: Option<u64>,
+    /// For a repeated request, which may create the limiter.
+    #[serde(default)]
+    pub(crate) bounds: Bounds,
+}
+
+impl Ticket {
+    pub(crate) fn request(&self, exchanges: &mut Exchanges) {
+        let exchange = exchanges.entry(self.limiter.clone()).or_default();
+        exchange.bounds = Some(self.bounds);
+        exchange.requested.push(self.id.clone());
+    }
 }
 
 /// Appends later exchanges to earlier ones.

@@ -62,9 +62,7 @@ impl Inner {
     /// Requests the awaited tickets again, since their limiters may have lost them.
     pub(crate) fn repeat_requests(&mut self) {
         let tickets = self.open.keys().flat_map(|number| &self.history.journal[*number].tickets);
-        for Ticket { limiter, id, .. } in tickets.filter(|it| it.granted_ms.is_none()) {
-            self.exchanges.entry(limiter.clone()).or_default().requested.push(id.clone());
-        }
+        tickets.filter(|it| it.granted_ms.is_none()).for_each(|ticket| ticket.request(&mut self.exchanges));
     }
 
     /// Whether an operation has this ticket, and if so, whether it still waits for the grant.

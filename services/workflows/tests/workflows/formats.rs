@@ -148,7 +148,7 @@ pub(crate) fn backup_of(mut lines: Vec<Value>) -> Vec<Bytes> {
     let mut checksum = Xxh3Default::new();
     for (kind, line) in lines.iter().flat_map(|line| line.as_object().unwrap()) {
         let text = |field: &str| line[field].as_str().unwrap_or_default().as_bytes();
-        let time = line["due"].as_u64().or(line["expires"].as_u64());
+        let time = line["due"].as_u64().or_else(|| line["expires"].as_u64());
         let time = time.unwrap_or(if kind == "row" { u64::MAX } else { 0 });
         for part in [text("key"), text("id"), &time.to_le_bytes(), &BASE64.decode(text("data")).unwrap()] {
             checksum.update(&(part.len() as u64).to_le_bytes());

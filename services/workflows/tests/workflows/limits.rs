@@ -224,7 +224,7 @@ fn a_retry_queues_a_run_again_only_if_its_limiter_has_lost_it() {
         site.wait_for_notes(1).await;
         let second = site.start("second", 500).await;
         sleep(SECOND).await;
-        let last = site.start("last", 1).await;
+        let late = [site.start("late-1", 5).await, site.start("late-2", 5).await];
         sleep(SECOND).await;
         second.client().retry().await.unwrap();
         end(&first).await;
@@ -236,8 +236,11 @@ fn a_retry_queues_a_run_again_only_if_its_limiter_has_lost_it() {
         let lines = backup[1..backup.len() - 1].iter().map(|line| serde_json::from_slice(line).unwrap());
         site.restore(backup_of(lines.filter(|it: &Value| it["row"]["key"] != "@limit/api").collect())).await;
         site.admin("state.test.Main", "delete", r#"{"key":"@limit/api"}"#).await;
-        last.client().retry().await.unwrap();
-        assert_eq!(timeout(30 * SECOND, end(&last)).await.unwrap(), "done");
+        for run in &late {
+            run.client().retry().await.unwrap();
+        }
+        assert_eq!(timeout(30 * SECOND, join_all(late.iter().map(end))).await.unwrap(), ["done"; 2]);
+        assert_eq!(peak(&site, "late"), 1, "the new limiter has the bounds");
     });
 }
 
