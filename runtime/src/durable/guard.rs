@@ -62,8 +62,6 @@ pub struct StoreGuard {
     was_owned: AtomicBool,
     /// The count of writes when the generation was last advanced.
     recorded_writes: AtomicU64,
-    /// Whether the store has reported a rollback that its generation does not show yet.
-    has_new_rollback: AtomicBool,
     /// Whether the registry has yet to learn of an accepted store.
     owes_replacement: AtomicBool,
     refusal: OnceLock<StoreError>,
@@ -78,8 +76,11 @@ pub trait Owned: Sync {
         new: &'a str,
     ) -> BoxFuture<'a, Result<Option<String>, StoreError>>;
 
-    /// See [`Table::take_rollback`].
-    fn take_rollback(&self) -> BoxFuture<'_, bool>;
+    /// See [`Table::has_rollback`].
+    fn has_rollback(&self) -> BoxFuture<'_, bool>;
+
+    /// See [`Table::clear_rollback`].
+    fn clear_rollback(&self) -> BoxFuture<'_, ()>;
 }
 
 // === impl StoreGuard ===
@@ -107,7 +108,6 @@ impl StoreGuard {
             recording: tokio::sync::Mutex::default(),
             was_owned: AtomicBool::new(false),
             recorded_writes: AtomicU64::new(0),
-            has_new_rollback: AtomicBool::new(false),
             owes_replacement: AtomicBool::new(false),
             refusal: OnceLock::new(),
         }
@@ -337,8 +337,12 @@ impl Owned for Arc<dyn Table> {
         self.swap_owner(expected, new)
     }
 
-    fn take_rollback(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async { Table::take_rollback(&**self) })
+    fn has_rollback(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { Table::has_rollback(&**self) })
+    }
+
+    fn clear_rollback(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async { Table::clear_rollback(&**self) })
     }
 }
 

@@ -82,12 +82,15 @@ pub trait Table: Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Whether the table has found, since the last call, that its store lacks a write that it has confirmed. The node
-    /// asks after each [`swap_owner`](Self::swap_owner), and then reports an older copy. Without this, it notices only
-    /// a copy that is a few seconds older than the last write.
-    fn take_rollback(&self) -> bool {
+    /// Whether the table has found that its store lacks a write that it has confirmed. The node asks after each
+    /// [`swap_owner`](Self::swap_owner), and then reports an older copy. Without this, it notices only a copy that is a
+    /// few seconds older than the last write.
+    fn has_rollback(&self) -> bool {
         false
     }
+
+    /// Resets [`has_rollback`](Self::has_rollback), once the node has recorded the rollback in the store's owner.
+    fn clear_rollback(&self) {}
 
     /// Applies operations on distinct keys, and returns a result for each. Each operation is atomic and
     /// linearizable, and a write is durable on return. After an error, each may or may not take effect.

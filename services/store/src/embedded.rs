@@ -226,8 +226,12 @@ impl Store for Embedded {
         self.with_rows(move |rows| rows.swap_owner(&expected, new)).await.map(Some)
     }
 
-    fn take_rollback(&self) -> bool {
-        self.position.take_rollback()
+    fn has_rollback(&self) -> bool {
+        self.position.get().has_rollback
+    }
+
+    fn clear_rollback(&self) {
+        self.position.clear_rollback();
     }
 
     fn is_detached(&self) -> bool {

@@ -48,10 +48,13 @@ pub trait Store: Send + 'static {
         Ok(None)
     }
 
-    /// Like [`qmesh::durable::Table::take_rollback`].
-    fn take_rollback(&self) -> bool {
+    /// Like [`qmesh::durable::Table::has_rollback`].
+    fn has_rollback(&self) -> bool {
         false
     }
+
+    /// Like [`qmesh::durable::Table::clear_rollback`].
+    fn clear_rollback(&self) {}
 
     /// Like [`qmesh::durable::Table::has_asynchronous_standbys`].
     fn has_asynchronous_standbys(&self) -> bool {

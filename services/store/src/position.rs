@@ -33,8 +33,8 @@ pub(crate) struct Record {
     pub(crate) writer: u64,
     /// One for each connection that commits. A file uses only the first.
     pub(crate) counts: [u64; 2],
-    /// Whether the store was found to be behind, and the node has yet to learn of that.
-    has_rollback: bool,
+    /// Whether the store was found to be behind, and the node has yet to record that in the store.
+    pub(crate) has_rollback: bool,
 }
 
 struct PositionFile {
@@ -97,14 +97,11 @@ impl Position {
         (record.writer, record.counts) = (writer, [0; 2]);
     }
 
-    /// See [`qmesh::durable::Table::take_rollback`].
-    pub(crate) fn take_rollback(&self) -> bool {
-        let has_rollback = std::mem::take(&mut self.record.lock().has_rollback);
-        if has_rollback {
-            let position = self.clone();
-            drop(spawn_blocking(move || position.save_blocking()));
-        }
-        has_rollback
+    /// Also starts to save the position.
+    pub(crate) fn clear_rollback(&self) {
+        self.record.lock().has_rollback = false;
+        let position = self.clone();
+        drop(spawn_blocking(move || position.save_blocking()));
     }
 
     pub(crate) async fn save(&self) {
@@ -206,21 +203,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rollback_outlasts_the_process_until_the_node_takes_it() {
+    async fn a_rollback_outlasts_the_process_until_it_is_cleared() {
         let folder = tempfile::tempdir().unwrap();
         let open = async || Position::open(Some(folder.path()), 1).await;
         let first = open().await;
         first.advance(1, 5);
         first.check(1, 5, 5);
-        assert!(!first.take_rollback());
+        assert!(!first.get().has_rollback);
         first.check(1, 5, 4);
         first.save().await;
         let second = open().await;
-        assert_eq!(
-            (second.get().counts, second.take_rollback(), second.take_rollback()),
-            ([0, 4], true, false)
-        );
+        assert_eq!((second.get().counts, second.get().has_rollback), ([0, 4], true));
+        second.clear_rollback();
         second.save().await;
-        assert!(!open().await.take_rollback());
+        assert!(!open().await.get().has_rollback);
     }
 }

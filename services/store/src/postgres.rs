@@ -144,8 +144,12 @@ impl Store for Postgres {
         self.databases.iter().any(|database| database.link.has_asynchronous_standbys())
     }
 
-    fn take_rollback(&self) -> bool {
-        self.databases.iter().filter(|database| database.position.take_rollback()).count() > 0
+    fn has_rollback(&self) -> bool {
+        self.databases.iter().any(|database| database.position.get().has_rollback)
+    }
+
+    fn clear_rollback(&self) {
+        self.databases.iter().for_each(|database| database.position.clear_rollback());
     }
 
     async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {

@@ -103,8 +103,12 @@ impl Table for Sharded {
         self.shards.iter().any(|shard| shard.has_asynchronous_standbys())
     }
 
-    fn take_rollback(&self) -> bool {
-        self.shards.iter().filter(|shard| shard.take_rollback()).count() > 0
+    fn has_rollback(&self) -> bool {
+        self.shards.iter().any(|shard| shard.has_rollback())
+    }
+
+    fn clear_rollback(&self) {
+        self.shards.iter().for_each(|shard| shard.clear_rollback());
     }
 
     /// While only the first shard is down, a read returns the last owner, so that the node stays ready.

@@ -31,9 +31,6 @@ pub(super) struct Owner {
     /// Rises while the store is written to. Nodes of cc31c7e8 remove it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) generation: Option<u64>,
-    /// The generation after the last import.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) imported: Option<u64>,
     /// The latest minutes of Unix time in which the generation has risen, oldest first. An import removes them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) served: Vec<u64>,

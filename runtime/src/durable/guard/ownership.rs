@@ -146,7 +146,6 @@ impl StoreGuard {
         // So is the one after an import, which must exceed what other nodes have recorded before a rollback.
         owner.generation = Some(if is_import { before.max(now_ms) } else { before }.saturating_add(1));
         if is_import {
-            owner.imported = owner.generation;
             owner.served.clear();
         }
         owner.add_served_minute(now_ms);
@@ -168,19 +167,17 @@ impl StoreGuard {
         let (mut objection, mut has_claimed, mut is_older) = (None, false, false);
         for _ in 0..OWNER_SWAPS_MAX {
             let Some(stored) = store.swap(&expected, &new).await? else { return Ok(false) };
-            self.has_new_rollback.fetch_or(store.take_rollback().await && recorded.is_some(), Relaxed);
+            let has_rollback = store.has_rollback().await;
             new = match Owner::parse(&stored) {
                 Some(mut found) if found.is_same_mesh(&own) => {
-                    // An import while the node was down has replaced its writes anyway.
-                    let lacks_writes =
-                        self.has_new_rollback.load(Relaxed) && !(is_first && found.imported > recorded);
+                    // Deleting the record is a way to trust the store.
+                    let lacks_writes = has_rollback && recorded.is_some();
                     if is_accepted && (lacks_writes || found.is_older_than(recorded)) {
                         found.generation = found.generation.max(recorded);
                         objection = Some("it is an older copy".to_owned());
                     } else if lacks_writes {
                         // Every node then reports the store, also after a restart.
                         found.generation = Some(0);
-                        self.report_rollback(id, true);
                     }
                     (is_older, found.claim) = (found.is_older_than(recorded), None);
                     found.with_roots_of(&own).to_string()
@@ -207,7 +204,9 @@ impl StoreGuard {
             if new == stored {
                 objection.inspect(|why| self.warn_of_acceptance(id, why));
                 self.report_rollback(id, is_older);
-                self.has_new_rollback.store(false, Relaxed);
+                if has_rollback {
+                    store.clear_rollback().await;
+                }
                 self.was_owned.store(true, Relaxed);
                 return Ok(true);
             }

@@ -236,8 +236,12 @@ impl Owned for Instance {
         })
     }
 
-    fn take_rollback(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async move { self.store.lock().await.take_rollback() })
+    fn has_rollback(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.store.lock().await.has_rollback() })
+    }
+
+    fn clear_rollback(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move { self.store.lock().await.clear_rollback() })
     }
 }
 

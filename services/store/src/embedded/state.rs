@@ -206,8 +206,12 @@ impl Table for FileTable {
         self.run_attached(move |file| file.swap_owner(&expected, new)).await.map(Some)
     }
 
-    fn take_rollback(&self) -> bool {
-        self.shared.position.take_rollback()
+    fn has_rollback(&self) -> bool {
+        self.shared.position.get().has_rollback
+    }
+
+    fn clear_rollback(&self) {
+        self.shared.position.clear_rollback();
     }
 
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

@@ -172,8 +172,12 @@ impl Table for PostgresTable {
         self.replace_owner(expected, new).await.map(Some)
     }
 
-    fn take_rollback(&self) -> bool {
-        self.committer.counters.position.take_rollback()
+    fn has_rollback(&self) -> bool {
+        self.committer.counters.position.get().has_rollback
+    }
+
+    fn clear_rollback(&self) {
+        self.committer.counters.position.clear_rollback();
     }
 
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

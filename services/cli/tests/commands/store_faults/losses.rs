@@ -140,17 +140,13 @@ pub(super) async fn only_a_crash_of_the_host_leaves_a_doubt_about_the_last_write
     assert_eq!(warnings_at_start(&mut scene).await, 2);
 }
 
-/// Counts the nodes that warn of a crash of the host, and kills the nodes after a write.
+/// Counts the warnings of a crash of the host for maps and documents, and kills the nodes after a write.
 async fn warnings_at_start(scene: &mut Scene) -> usize {
     write_each(scene.start().await).await;
-    let mut count = 0;
-    for node in ["replicas", "post"] {
-        let logs = scene.host.run(&["logs", "--node", node, "--of", node, "may have crashed"]).await;
-        assert_eq!(logs.code, 0, "{logs:?}");
-        count += usize::from(logs.stdout.contains("may have crashed"));
-    }
+    let logs = scene.host.run(&["logs", "--node", "replicas", "--of", "replicas", "may have crashed"]).await;
+    assert_eq!(logs.code, 0, "{logs:?}");
     scene.kill().await;
-    count
+    logs.stdout.matches("may have crashed").count()
 }
 
 /// Loses the unsynced files of the nodes, and changes the id of the boot.

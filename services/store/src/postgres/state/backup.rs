@@ -17,7 +17,10 @@ use qmesh::{
 use tokio::{sync::Mutex, time::timeout};
 use tokio_postgres::types::Type;
 
-use super::columns::{bigint, bytes, number, text};
+use super::{
+    columns::{bigint, bytes, number, text},
+    counters::raise_floor,
+};
 use crate::postgres::{
     connection::Connection,
     failure::Failure,
@@ -83,7 +86,10 @@ pub(super) async fn export(link: Link, store: i64, to: &Sender<Row>) -> Result<(
 pub(super) async fn import(link: Link, store: i64, from: Receiver<Row>) -> Result<(), Failure> {
     let (has_begun, from) = (&AtomicBool::new(false), &Mutex::new(from));
     let deletions = TABLES.map(|table| format!("DELETE FROM {table} WHERE store = {store};")).concat();
-    let clear = &format!("SELECT pg_advisory_xact_lock({store}); {deletions} SET LOCAL lock_timeout = 0");
+    // The import replaces all earlier commits, so the database need not have them.
+    let excuse = raise_floor(store, "true");
+    let clear =
+        &format!("SELECT pg_advisory_xact_lock({store}); {deletions} {excuse}; SET LOCAL lock_timeout = 0");
     stream(link, Options { settings: IMPORTING, ..Options::WRITE }, has_begun, |connection| async move {
         step(connection.client.batch_execute(clear)).await?;
         has_begun.store(true, Relaxed);

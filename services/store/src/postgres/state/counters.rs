@@ -3,6 +3,8 @@
 //! Each lane of each node has a counter, so commits do not wait for each other. It is a row of `qmesh_replies` with the
 //! negated id of the store, which needs no new table or grant, and which earlier versions ignore. `reply` has the count
 //! in decimal, and `expires` the day of the last commit. Only the latter is indexed, so most updates are HOT.
+//!
+//! No counter is lower than the *floor*, a row with an empty key. Raising it excuses all commits that are missing so far.
 
 use std::time::Duration;
 
@@ -22,27 +24,31 @@ use crate::{
 
 /// The counters are checked for this long after a write. By then, a generation has advanced.
 const CHECKED_FOR: Duration = Duration::from_secs(10);
-/// Maximum counters of a store. A node without a data directory has new ones after each start.
+/// Maximum counters of a store. A node without a data directory has new ones after each start. Half of them are then
+/// deleted at once, since raising the floor could hide a rollback that no node has noticed yet.
 const COUNTERS_MAX: i64 = 10_000;
 
 /// The part of a commit that increments its counter. One that is behind stays so, even if the commit is repeated.
 pub(super) const INCREMENT: &str = "counted AS (
     INSERT INTO qmesh_replies AS counter
-    SELECT -$1, $22, $23, current_date - date '1970-01-01', CASE WHEN $24 = 0 THEN '1' ELSE '0' END::bytea
+    SELECT -$1, $22, $23, current_date - date '1970-01-01', decode((floor + (floor >= $24)::integer)::text, 'escape')
+    FROM coalesce((SELECT encode(reply, 'escape')::bigint FROM qmesh_replies
+        WHERE store = -$1 AND key = '' AND id = '' AND expires = 0), 0) AS floor
     WHERE EXISTS (SELECT FROM written)
-    ON CONFLICT (store, key, id) DO UPDATE SET expires = excluded.expires, reply = decode(
-        (encode(counter.reply, 'escape')::bigint + (encode(counter.reply, 'escape')::bigint >= $24)::integer)::text,
-        'escape')
+    ON CONFLICT (store, key, id) DO UPDATE SET expires = excluded.expires, reply = decode(greatest(
+        encode(excluded.reply, 'escape')::bigint,
+        encode(counter.reply, 'escape')::bigint + (encode(counter.reply, 'escape')::bigint >= $24)::integer
+    )::text, 'escape')
     RETURNING encode(reply, 'escape')::bigint AS count)";
 const READ: &str = "
-    SELECT coalesce((SELECT encode(reply, 'escape')::bigint FROM qmesh_replies
-        WHERE store = -$1 AND key = $2 AND id = decode(lane::text, 'escape')), 0)
+    SELECT coalesce((SELECT max(encode(reply, 'escape')::bigint) FROM qmesh_replies
+        WHERE store = -$1 AND key IN ('', $2) AND id IN ('', decode(lane::text, 'escape'))), 0)
     FROM generate_series(0, 1) AS lane ORDER BY lane";
 const FORGET_OLDEST: &str = "
-    DELETE FROM qmesh_replies WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM qmesh_replies WHERE store = -$1 AND ctid = ANY (ARRAY(
-            SELECT ctid FROM qmesh_replies WHERE store = -$1 ORDER BY expires DESC OFFSET $2))
-        FOR UPDATE SKIP LOCKED))";
+    DELETE FROM qmesh_replies WHERE (SELECT count(*) > $2 FROM qmesh_replies WHERE store = -$1) AND ctid = ANY (ARRAY(
+        SELECT ctid FROM qmesh_replies WHERE store = -$1 AND expires > 0 ORDER BY expires LIMIT $2 / 2
+        FOR UPDATE SKIP LOCKED))
+    RETURNING 1";
 
 pub(super) struct Counters {
     store: i64,
@@ -60,6 +66,15 @@ pub(super) struct Counter {
     pub(super) count: u64,
 }
 
+/// A statement that raises the floor to the time in microseconds, which no counter can keep up with.
+pub(super) fn raise_floor(store: i64, condition: &str) -> String {
+    format!(
+        "INSERT INTO qmesh_replies
+         SELECT -{store}, '', '', 0, decode((extract(epoch FROM clock_timestamp()) * 1e6)::bigint::text, 'escape')
+         WHERE {condition} ON CONFLICT (store, key, id) DO UPDATE SET reply = excluded.reply"
+    )
+}
+
 impl Counters {
     pub(super) fn new(store: i64, position: Position) -> Self {
         Self { store, position, written_at: Mutex::default() }
@@ -71,7 +86,10 @@ impl Counters {
             return self.check(link, OPENING).await;
         }
         let parameters: &[Parameter<'_>] = &[(&self.store, Type::INT8), (&COUNTERS_MAX, Type::INT8)];
-        link.query(OPENING, FORGET_OLDEST, parameters).await.map(drop)
+        let raise = raise_floor(self.store, "EXISTS (SELECT FROM forgotten)");
+        link.query(OPENING, &format!("WITH forgotten AS ({FORGET_OLDEST}) {raise}"), parameters)
+            .await
+            .map(drop)
     }
 
     pub(super) fn get(&self, lane: Lane) -> Counter {

@@ -341,12 +341,44 @@ async fn a_later_format_or_a_missing_table_is_refused() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn a_new_node_removes_the_oldest_counters_beyond_the_limit() {
+async fn a_counter_that_is_removed_for_room_shows_no_rollback() {
     let server = Server::start();
     let table = open(&server.url()).await;
-    let counters =
-        format!("-{}, day::text::bytea, '0', day, '1' FROM generate_series(1, 10005) AS day", table.store);
-    server.sql(&format!("INSERT INTO qmesh_replies SELECT {counters}"));
-    table.committer.counters.resume(&table.link).await.unwrap();
-    assert_eq!(server.query("SELECT min(expires) || ' ' || count(*) FROM qmesh_replies").trim(), "6 10000");
+    write_once(&table).await;
+    let newer = "n::text::bytea, '0', 99999, '1' FROM generate_series(1, 10000) AS n";
+    server.sql(&format!("INSERT INTO qmesh_replies SELECT -{}, {newer}", table.store));
+    let other = open(&server.url()).await;
+    other.committer.counters.resume(&other.link).await.unwrap();
+    let left =
+        "SELECT count(*) || ' from day ' || min(expires) FROM qmesh_replies WHERE store < 0 AND key <> ''";
+    assert_eq!(server.query(left).trim(), "5001 from day 99999");
+    table.due((0, ""), 0, 1).await.unwrap();
+    write_once(&table).await;
+    assert!(!table.has_rollback());
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn an_import_excuses_the_lost_commits_of_all_nodes_but_no_later_ones() {
+    let server = Server::start();
+    let (table, importer) = (open(&server.url()).await, open(&server.url()).await);
+    let restore = server.dump();
+    write_once(&table).await;
+    server.sql(restore);
+    importer.import(Receiver::of(Vec::new())).await.unwrap();
+    let restore = server.dump();
+    table.due((0, ""), 0, 1).await.unwrap();
+    write_once(&table).await;
+    assert!(!table.has_rollback());
+    server.sql(restore);
+    write_once(&table).await;
+    assert!(table.has_rollback());
+    table.clear_rollback();
+    write_once(&table).await;
+    assert!(!table.has_rollback());
+}
+
+async fn write_once(table: &PostgresTable) {
+    let token = claim(table, &["a"]).await;
+    assert_eq!(table.commit(vec![on("a", write(token, "1"))]).await.unwrap(), [Applied::Done]);
 }
