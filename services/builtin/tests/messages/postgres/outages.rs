@@ -105,8 +105,8 @@ async fn the_outcome_of_an_unanswered_postgres_commit_is_resolved() {
     ];
     for (at, (cuts, is_taken, is_written)) in (0..).zip(cases) {
         let relaying = async {
-            // Opening is one transaction, and loading is two.
-            relay.relay_then_cut(3, cuts[0]).await;
+            // Opening and loading are two transactions each.
+            relay.relay_then_cut(4, cuts[0]).await;
             for cut in &cuts[1..] {
                 relay.relay_then_cut(0, *cut).await;
             }
