@@ -62,6 +62,8 @@ pub struct StoreGuard {
     was_owned: AtomicBool,
     /// The count of writes when the generation was last advanced.
     recorded_writes: AtomicU64,
+    /// When the store last reported a rollback, in Unix milliseconds.
+    rollback_at: AtomicU64,
     /// Whether the registry has yet to learn of an accepted store.
     owes_replacement: AtomicBool,
     refusal: OnceLock<StoreError>,
@@ -80,7 +82,7 @@ pub trait Owned: Sync {
     fn has_rollback(&self) -> BoxFuture<'_, bool>;
 
     /// See [`Table::clear_rollback`].
-    fn clear_rollback(&self) -> BoxFuture<'_, ()>;
+    fn clear_rollback(&self, is_accepted: bool) -> BoxFuture<'_, ()>;
 }
 
 // === impl StoreGuard ===
@@ -108,6 +110,7 @@ impl StoreGuard {
             recording: tokio::sync::Mutex::default(),
             was_owned: AtomicBool::new(false),
             recorded_writes: AtomicU64::new(0),
+            rollback_at: AtomicU64::new(0),
             owes_replacement: AtomicBool::new(false),
             refusal: OnceLock::new(),
         }
@@ -341,8 +344,8 @@ impl Owned for Arc<dyn Table> {
         Box::pin(async { Table::has_rollback(&**self) })
     }
 
-    fn clear_rollback(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async { Table::clear_rollback(&**self) })
+    fn clear_rollback(&self, is_accepted: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move { Table::clear_rollback(&**self, is_accepted) })
     }
 }
 

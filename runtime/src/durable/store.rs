@@ -89,8 +89,9 @@ pub trait Table: Send + Sync + 'static {
         false
     }
 
-    /// Resets [`has_rollback`](Self::has_rollback), once the node has recorded the rollback in the store's owner.
-    fn clear_rollback(&self) {}
+    /// Resets [`has_rollback`](Self::has_rollback), once the node has recorded the rollback in the store's owner. Until
+    /// the loss `is_accepted`, each opening must still look for the lost writes, since it may find another copy.
+    fn clear_rollback(&self, _is_accepted: bool) {}
 
     /// Applies operations on distinct keys, and returns a result for each. Each operation is atomic and
     /// linearizable, and a write is durable on return. After an error, each may or may not take effect.

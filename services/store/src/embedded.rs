@@ -230,8 +230,8 @@ impl Store for Embedded {
         self.position.get().has_rollback
     }
 
-    fn clear_rollback(&self) {
-        self.position.clear_rollback();
+    fn clear_rollback(&self, is_accepted: bool) {
+        self.position.clear_rollback(is_accepted);
     }
 
     fn is_detached(&self) -> bool {

@@ -54,7 +54,7 @@ pub trait Store: Send + 'static {
     }
 
     /// Like [`qmesh::durable::Table::clear_rollback`].
-    fn clear_rollback(&self) {}
+    fn clear_rollback(&self, _is_accepted: bool) {}
 
     /// Like [`qmesh::durable::Table::has_asynchronous_standbys`].
     fn has_asynchronous_standbys(&self) -> bool {

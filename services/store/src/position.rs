@@ -23,15 +23,23 @@ const RECORD_BYTES: usize = 48;
 /// Changes take effect in memory, and reach the file with [`save`](Self::save). The default has no file.
 #[derive(Clone, Default)]
 pub(crate) struct Position {
-    record: Arc<Mutex<Record>>,
+    state: Arc<Mutex<State>>,
     file: Option<Arc<Mutex<PositionFile>>>,
+}
+
+#[derive(Default)]
+struct State {
+    record: Record,
+    /// The position before a rollback that the operator has yet to accept.
+    lost: Option<Record>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     /// Identifies the node's counters in a database.
     pub(crate) writer: u64,
-    /// One for each connection that commits. A file uses only the first.
+    /// One for each connection that commits. A file uses only the first. Mailboxes in a database have the time of the
+    /// write as the second.
     pub(crate) counts: [u64; 2],
     /// Whether the store was found to be behind, and the node has yet to record that in the store.
     pub(crate) has_rollback: bool,
@@ -58,7 +66,7 @@ impl Position {
         });
         match opening.await.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
             Ok(file) => Self {
-                record: Arc::new(file.saved.unwrap_or_default().into()),
+                state: Arc::new(State { record: file.saved.unwrap_or_default(), lost: None }.into()),
                 file: Some(Arc::new(file.into())),
             },
             Err(why) => {
@@ -69,23 +77,24 @@ impl Position {
     }
 
     pub(crate) fn get(&self) -> Record {
-        *self.record.lock()
+        self.state.lock().record
     }
 
     /// Notes a confirmed write, after which the store has this count.
     pub(crate) fn advance(&self, lane: usize, count: u64) {
-        let known = &mut self.record.lock().counts[lane];
+        let known = &mut self.state.lock().record.counts[lane];
         *known = count.max(*known);
     }
 
     /// Compares a count that was `found` in the store with the one that was `expected` before reading it. After a
-    /// rollback, the position continues from the store's.
+    /// rollback, the position continues from the store's, but only in memory until the loss is accepted.
     pub(crate) fn check(&self, lane: usize, expected: u64, found: u64) {
         if found < expected {
-            let mut record = self.record.lock();
-            record.has_rollback = true;
-            if record.counts[lane] == expected {
-                record.counts[lane] = found;
+            let mut state = self.state.lock();
+            state.lost = Some(state.for_next_opening());
+            state.record.has_rollback = true;
+            if state.record.counts[lane] == expected {
+                state.record.counts[lane] = found;
             }
         }
     }
@@ -93,20 +102,23 @@ impl Position {
     /// Continues with new counters.
     #[cfg(feature = "postgres")]
     pub(crate) fn change_writer(&self, writer: u64) {
-        let mut record = self.record.lock();
+        let record = &mut self.state.lock().record;
         (record.writer, record.counts) = (writer, [0; 2]);
     }
 
     /// Also starts to save the position.
-    pub(crate) fn clear_rollback(&self) {
-        self.record.lock().has_rollback = false;
+    pub(crate) fn clear_rollback(&self, is_accepted: bool) {
+        let mut state = self.state.lock();
+        state.record.has_rollback = false;
+        state.lost.take_if(|_| is_accepted);
+        drop(state);
         let position = self.clone();
         drop(spawn_blocking(move || position.save_blocking()));
     }
 
     pub(crate) async fn save(&self) {
         let is_saved = |file: &Arc<Mutex<PositionFile>>| {
-            file.try_lock().is_some_and(|file| file.saved == Some(self.get()))
+            file.try_lock().is_some_and(|file| file.saved == Some(self.state.lock().for_next_opening()))
         };
         if !self.file.as_ref().is_none_or(is_saved) {
             let position = self.clone();
@@ -118,7 +130,8 @@ impl Position {
 
     pub(crate) fn save_blocking(&self) {
         let Some(mut file) = self.file.as_ref().map(|file| file.lock()) else { return };
-        if let Err(why) = file.write(self.get())
+        let record = self.state.lock().for_next_opening();
+        if let Err(why) = file.write(record)
             && !std::mem::replace(&mut file.has_warned, true)
         {
             warn_of_failure(&file.path, &why);
@@ -132,6 +145,22 @@ fn warn_of_failure(path: &Path, why: &io::Error) {
         "the position of the last write is not recorded, so after a crash the node may not notice a copy of the store \
          that lacks the last 2 s"
     );
+}
+
+// === impl State ===
+
+impl State {
+    /// The next opening may find another copy, which must have the lost writes too.
+    fn for_next_opening(&self) -> Record {
+        match self.lost {
+            None => self.record,
+            Some(lost) if lost.writer == self.record.writer => Record {
+                counts: [0, 1].map(|lane| lost.counts[lane].max(self.record.counts[lane])),
+                ..self.record
+            },
+            Some(lost) => Record { has_rollback: self.record.has_rollback, ..lost },
+        }
+    }
 }
 
 // === impl PositionFile ===
@@ -203,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rollback_outlasts_the_process_until_it_is_cleared() {
+    async fn a_rollback_outlasts_the_process_until_it_is_accepted() {
         let folder = tempfile::tempdir().unwrap();
         let open = async || Position::open(Some(folder.path()), 1).await;
         let first = open().await;
@@ -213,9 +242,13 @@ mod tests {
         first.check(1, 5, 4);
         first.save().await;
         let second = open().await;
-        assert_eq!((second.get().counts, second.get().has_rollback), ([0, 4], true));
-        second.clear_rollback();
-        second.save().await;
-        assert!(!open().await.get().has_rollback);
+        assert_eq!((second.get().counts, second.get().has_rollback), ([0, 5], true));
+        second.check(1, 5, 4);
+        for (is_accepted, count) in [(false, 5), (true, 4)] {
+            second.clear_rollback(is_accepted);
+            second.save().await;
+            let saved = open().await.get();
+            assert_eq!((saved.counts, saved.has_rollback), ([0, count], false));
+        }
     }
 }

@@ -148,8 +148,8 @@ impl Store for Postgres {
         self.databases.iter().any(|database| database.position.get().has_rollback)
     }
 
-    fn clear_rollback(&self) {
-        self.databases.iter().for_each(|database| database.position.clear_rollback());
+    fn clear_rollback(&self, is_accepted: bool) {
+        self.databases.iter().for_each(|database| database.position.clear_rollback(is_accepted));
     }
 
     async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {

@@ -107,8 +107,8 @@ impl Table for Sharded {
         self.shards.iter().any(|shard| shard.has_rollback())
     }
 
-    fn clear_rollback(&self) {
-        self.shards.iter().for_each(|shard| shard.clear_rollback());
+    fn clear_rollback(&self, is_accepted: bool) {
+        self.shards.iter().for_each(|shard| shard.clear_rollback(is_accepted));
     }
 
     /// While only the first shard is down, a read returns the last owner, so that the node stays ready.

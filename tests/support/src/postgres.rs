@@ -10,6 +10,7 @@ use std::{
     os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     process::Command,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
 use tempfile::TempDir;
@@ -162,9 +163,11 @@ impl Server {
 
     /// Dumps the tables with `pg_dump`. Returns a command for [`sql`](Self::sql) that restores them.
     #[must_use]
-    pub fn dump(&self) -> &'static str {
-        self.run("pg_dump", &["--clean", "--if-exists", "--file=dump.sql", &self.url()]);
-        r"\i dump.sql"
+    pub fn dump(&self) -> String {
+        static DUMPS: AtomicUsize = AtomicUsize::new(0);
+        let file = format!("dump-{}.sql", DUMPS.fetch_add(1, Relaxed));
+        self.run("pg_dump", &["--clean", "--if-exists", "--file", &file, &self.url()]);
+        format!(r"\i {file}")
     }
 
     fn new(port: u16) -> Self {

@@ -134,7 +134,7 @@ impl StoreGuard {
         store: &dyn Owned,
         is_import: bool,
     ) -> Result<Option<u64>, StoreError> {
-        let (own, recorded) = (self.own_mesh(), self.generation_of(id));
+        let (own, recorded) = (self.own_mesh(), self.expected_generation(id));
         let stored = store.swap("", "").await?.unwrap_or_default();
         let parse = |text: &str| Owner::parse(text).filter(|it| it.is_same_mesh(&own));
         let Some(mut owner) = parse(&stored).filter(|it| is_import || !it.is_older_than(recorded)) else {
@@ -151,7 +151,7 @@ impl StoreGuard {
         owner.add_served_minute(now_ms);
         // If another node has advanced it meanwhile, that serves as well.
         let after = store.swap(&stored, &owner.to_string()).await?.as_deref().and_then(parse);
-        self.report_rollback(id, after.as_ref().is_some_and(|it| it.is_older_than(recorded)));
+        self.report_rollback(id, store, after.as_ref().is_some_and(|it| it.is_older_than(recorded))).await;
         Ok(after.and_then(|it| it.generation))
     }
 
@@ -160,7 +160,8 @@ impl StoreGuard {
         if is_first {
             self.load_record().await?;
         }
-        let (recorded, is_accepted) = (self.generation_of(id), is_first && self.is_accepted(id));
+        let (recorded, is_accepted) = (self.expected_generation(id), is_first && self.is_accepted(id));
+        let now_ms = self.node.clock().now_ms();
         let may_claim = is_first && !is_accepted && current.is_database() && self.has_fresh_mesh();
         let (mut expected, mut new) = (String::new(), String::new());
         // Why the node would have refused the store, if it has not.
@@ -173,11 +174,12 @@ impl StoreGuard {
                     // Deleting the record is a way to trust the store.
                     let lacks_writes = has_rollback && recorded.is_some();
                     if is_accepted && (lacks_writes || found.is_older_than(recorded)) {
-                        found.generation = found.generation.max(recorded);
+                        found.generation = found.generation.max(recorded).max(Some(now_ms));
                         objection = Some("it is an older copy".to_owned());
                     } else if lacks_writes {
                         // Every node then reports the store, also after a restart.
                         found.generation = Some(0);
+                        self.rollback_at.store(now_ms, Relaxed);
                     }
                     (is_older, found.claim) = (found.is_older_than(recorded), None);
                     found.with_roots_of(&own).to_string()
@@ -203,9 +205,9 @@ impl StoreGuard {
             };
             if new == stored {
                 objection.inspect(|why| self.warn_of_acceptance(id, why));
-                self.report_rollback(id, is_older);
+                self.report_rollback(id, store, is_older).await;
                 if has_rollback {
-                    store.clear_rollback().await;
+                    store.clear_rollback(!is_older).await;
                 }
                 self.was_owned.store(true, Relaxed);
                 return Ok(true);
@@ -215,13 +217,21 @@ impl StoreGuard {
         Err(StoreError::new("the store does not keep the mesh that the node records in it"))
     }
 
-    fn report_rollback(&self, id: StoreId, is_older: bool) {
+    /// The lowest generation of a store that is not an older copy. After a rollback, the recorded one no longer tells
+    /// the copies apart. Only an acceptance or an import reaches this one, since they set the generation to the time.
+    fn expected_generation(&self, id: StoreId) -> Option<u64> {
+        self.generation_of(id).map(|recorded| recorded.max(self.rollback_at.load(Relaxed)))
+    }
+
+    async fn report_rollback(&self, id: StoreId, store: &dyn Owned, is_older: bool) {
         let was_older = self.health.set_rolled_back(is_older.then(|| id.to_string()));
         if is_older && !was_older {
             tracing::error!(
                 target: "qmesh::store", service = &*self.service, %id,
                 "the store is an older copy of the one that this node had, so confirmed writes may be lost"
             );
+        } else if was_older && !is_older {
+            store.clear_rollback(true).await;
         }
     }
 

@@ -240,8 +240,8 @@ impl Owned for Instance {
         Box::pin(async move { self.store.lock().await.has_rollback() })
     }
 
-    fn clear_rollback(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move { self.store.lock().await.clear_rollback() })
+    fn clear_rollback(&self, is_accepted: bool) -> BoxFuture<'_, ()> {
+        Box::pin(async move { self.store.lock().await.clear_rollback(is_accepted) })
     }
 }
 

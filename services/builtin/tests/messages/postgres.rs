@@ -98,7 +98,7 @@ async fn the_identity_in_postgres_survives_a_dump_and_other_tables_are_refused()
     assert_ne!(second.id(), first.id());
     assert_fails(first.open(None).await, "not the database that the node started with");
 
-    server.sql(restore);
+    server.sql(&restore);
     assert_fails(try_write(&mut second, 4).await, "not the database that the node started with");
     first.open(None).await.unwrap();
     assert_eq!((first.id(), open(&url).await.id()), (Some(ids[0]), Some(ids[0])));

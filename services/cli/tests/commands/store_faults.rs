@@ -42,9 +42,10 @@ faults! {
     losses::a_copy_of_a_running_store_is_older_after_a_write_and_a_crash: file, postgres;
     losses::a_copy_is_older_after_a_later_crash_of_the_host: file;
     losses::only_a_crash_of_the_host_leaves_a_doubt_about_the_last_writes: file;
-    losses::the_latest_copy_ends_the_finding: file;
+    losses::only_the_latest_copy_ends_the_finding: file, postgres;
     losses::an_import_ends_the_finding_also_for_a_node_that_was_down: postgres;
     losses::a_database_that_loses_the_last_write_under_its_nodes_is_older: postgres;
+    losses::a_database_without_the_last_session_of_a_mailbox_node_is_older: postgres;
     losses::a_copy_with_every_write_is_not_older_after_a_crash: file, postgres;
     losses::another_mesh_is_refused_until_it_accepts_the_stores: file, postgres;
     losses::a_store_that_is_replaced_under_its_node_confirms_nothing: file, postgres;

@@ -210,8 +210,8 @@ impl Table for FileTable {
         self.shared.position.get().has_rollback
     }
 
-    fn clear_rollback(&self) {
-        self.shared.position.clear_rollback();
+    fn clear_rollback(&self, is_accepted: bool) {
+        self.shared.position.clear_rollback(is_accepted);
     }
 
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

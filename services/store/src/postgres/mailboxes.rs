@@ -1,6 +1,10 @@
 //! The mailboxes in one database, which may be a shard.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    path::Path,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use super::{link::Link, rows, session::Session, shards::Heartbeat, tables};
 use crate::{
@@ -8,13 +12,16 @@ use crate::{
     position::{Position, Record},
 };
 
+/// A session's counter exists for this long after a commit, less a day for differing clocks.
+const COUNTER_KEPT_FOR: Duration = Duration::from_hours(29 * 24);
+
 pub(super) struct Database {
     pub(super) link: Arc<Link>,
     /// The identity found on the first open. Later opens must find the same identity.
     pub(super) id: Option<u64>,
     session: Option<Session>,
     heartbeat: Option<Heartbeat>,
-    /// The session's holder, and the number of its last synced changes.
+    /// The session's holder, and the number and the Unix time of its last synced changes.
     pub(super) position: Position,
 }
 
@@ -47,11 +54,14 @@ impl Database {
 
     /// Compares the counter of the node's previous session with its position, and continues with the new session.
     async fn check_position(&mut self) -> Result<(), StoreError> {
-        let Record { writer, counts: [expected, _], .. } = self.position.get();
+        let Record { writer, counts: [expected, written_at], .. } = self.position.get();
         let session = self.session()?;
-        let (holder, found) = (session.holder, session.retire(writer.cast_signed()).await?);
-        // A copy without that counter is older than the session, and so than its first generation.
-        self.position.check(0, expected, found.map_or(expected, i64::cast_unsigned));
+        let (holder, found) = (session.holder, session.commits_of(writer.cast_signed()).await?);
+        // A copy without that counter is older than the session, unless the counter has expired.
+        let may_have_expired = unix_seconds().saturating_sub(written_at) > COUNTER_KEPT_FOR.as_secs();
+        if found.is_some() || !may_have_expired {
+            self.position.check(0, expected, found.unwrap_or(0).cast_unsigned());
+        }
         self.position.change_writer(holder.cast_unsigned());
         self.position.save().await;
         Ok(())
@@ -112,6 +122,7 @@ impl Database {
         if has_synced_changes {
             let number = session.confirmed.cast_unsigned();
             self.position.advance(0, number);
+            self.position.advance(1, unix_seconds());
             self.position.save().await;
         }
         Ok(applied)
@@ -122,4 +133,8 @@ impl Database {
         self.heartbeat = None;
         self.link.close().await;
     }
+}
+
+fn unix_seconds() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }

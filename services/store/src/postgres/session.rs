@@ -37,8 +37,7 @@ const INCREMENT_COUNTER: &str = "
     INSERT INTO qmesh_mailboxes AS counter VALUES ($1, $2, now() + interval '30 days')
     ON CONFLICT (name) DO UPDATE SET holder = counter.holder + 1, since = excluded.since
     RETURNING holder, (SELECT holder FROM qmesh_mailboxes WHERE name = $3)";
-/// Returns the counter of an earlier session, and lets it expire.
-const RETIRE_COUNTER: &str = "UPDATE qmesh_mailboxes SET since = now() WHERE name = $1 RETURNING holder";
+const READ_COUNTER: &str = "SELECT holder FROM qmesh_mailboxes WHERE name = $1";
 const ID: &str = "SELECT (SELECT holder FROM qmesh_mailboxes WHERE name = $1)";
 
 /// An open store.
@@ -129,8 +128,8 @@ impl Session {
     }
 
     /// Returns the number of transactions that an earlier session has committed, unless its counter has expired.
-    pub(super) async fn retire(&self, holder: i64) -> Result<Option<i64>, Failure> {
-        let rows = self.query("", RETIRE_COUNTER, &[(&counter_of(holder), Type::TEXT)]).await?;
+    pub(super) async fn commits_of(&self, holder: i64) -> Result<Option<i64>, Failure> {
+        let rows = self.query("", READ_COUNTER, &[(&counter_of(holder), Type::TEXT)]).await?;
         Ok(rows.first().map(|row| row.try_get(0)).transpose()?)
     }
 

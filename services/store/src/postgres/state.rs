@@ -176,8 +176,8 @@ impl Table for PostgresTable {
         self.committer.counters.position.get().has_rollback
     }
 
-    fn clear_rollback(&self) {
-        self.committer.counters.position.clear_rollback();
+    fn clear_rollback(&self, is_accepted: bool) {
+        self.committer.counters.position.clear_rollback(is_accepted);
     }
 
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

@@ -157,19 +157,21 @@ fn crash_the_host(scene: &Scene) {
     }
 }
 
-pub(super) async fn the_latest_copy_ends_the_finding(mut scene: Scene) {
-    let restore = copy_between_writes(&mut scene).await;
+pub(super) async fn only_the_latest_copy_ends_the_finding(mut scene: Scene) {
+    let restore_older = copy_between_writes(&mut scene).await;
     scene.kill().await;
-    let latest =
-        Vec::from_iter(files(&scene, ".db").into_iter().map(|file| (fs::read(&file).unwrap(), file)));
-    restore(&scene);
-    let caller = scene.start().await;
-    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
-    caller.shutdown().await;
-    scene.kill().await;
-    latest.iter().for_each(|(content, file)| fs::write(file, content).unwrap());
-    write_each(scene.start().await).await;
-    ids_of(&scene, "store_rolled_back", 0).await;
+    let restore_latest = copy(&scene);
+    let all = DURABLE_SERVICES.len() + 1;
+    for (restore, findings) in
+        [(&restore_older, all), (&restore_older, all), (&restore_latest, 0), (&restore_older, all)]
+    {
+        restore(&scene);
+        let caller = scene.start().await;
+        ready(&scene).await;
+        ids_of(&scene, "store_rolled_back", findings).await;
+        caller.shutdown().await;
+        scene.kill().await;
+    }
 }
 
 pub(super) async fn an_import_ends_the_finding_also_for_a_node_that_was_down(mut scene: Scene) {
@@ -196,6 +198,19 @@ pub(super) async fn a_database_that_loses_the_last_write_under_its_nodes_is_olde
     let restore = copy_between_writes(&mut scene).await;
     restore(&scene);
     ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+    // The same copy again, which lacks the nodes' note of the rollback. Each node checks its stores every 2 s.
+    restore(&scene);
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+}
+
+/// Other nodes may have advanced the generation of such a copy.
+pub(super) async fn a_database_without_the_last_session_of_a_mailbox_node_is_older(mut scene: Scene) {
+    write_each(scene.start().await).await;
+    scene.kill().await;
+    scene.database().sql("DELETE FROM qmesh_mailboxes WHERE starts_with(name, 'qmesh commits of')");
+    write_each(scene.start().await).await;
+    ids_of(&scene, "store_rolled_back", 1).await;
 }
 
 pub(super) async fn a_copy_with_every_write_is_not_older_after_a_crash(mut scene: Scene) {
@@ -207,19 +222,19 @@ pub(super) async fn a_copy_with_every_write_is_not_older_after_a_crash(mut scene
     ids_of(&scene, "store_rolled_back", 0).await;
 }
 
-/// Returns a function that puts the copies back.
-fn copy(scene: &Scene) -> impl FnOnce(&Scene) + use<> {
-    for file in files(scene, ".db") {
-        fs::copy(&file, file.with_extension("copy")).unwrap();
-    }
+/// Puts the copies of all stores back.
+type Restore = Box<dyn Fn(&Scene) + Send + Sync>;
+
+fn copy(scene: &Scene) -> Restore {
+    let copies = Vec::from_iter(files(scene, ".db").into_iter().map(|file| (fs::read(&file).unwrap(), file)));
     let script = scene.has_database().then(|| scene.database().dump());
-    move |scene| {
-        files(scene, ".copy").iter().for_each(|copy| move_file(copy, copy.with_extension("db")));
-        script.inspect(|script| scene.database().sql(script));
-    }
+    Box::new(move |scene| {
+        copies.iter().for_each(|(content, file)| fs::write(file, content).unwrap());
+        script.as_ref().inspect(|script| scene.database().sql(script));
+    })
 }
 
-async fn copy_between_writes(scene: &mut Scene) -> impl FnOnce(&Scene) + use<> {
+async fn copy_between_writes(scene: &mut Scene) -> Restore {
     write_each(scene.start().await).await;
     let caller = scene.caller().await;
     scene.signal("STOP");

@@ -228,7 +228,7 @@ async fn a_late_attempt_is_fenced_and_so_is_an_entity_whose_write_was_lost() {
     let restore = server.dump();
     assert_eq!(commit("2").await, [Applied::Done]);
     assert_eq!(table.link.run(Options::WRITE, attempt).await.unwrap(), [Applied::Fenced]);
-    server.sql(restore);
+    server.sql(&restore);
     assert_eq!(commit("3").await, [Applied::Fenced]);
 }
 
@@ -364,16 +364,16 @@ async fn an_import_excuses_the_lost_commits_of_all_nodes_but_no_later_ones() {
     let (table, importer) = (open(&server.url()).await, open(&server.url()).await);
     let restore = server.dump();
     write_once(&table).await;
-    server.sql(restore);
+    server.sql(&restore);
     importer.import(Receiver::of(Vec::new())).await.unwrap();
     let restore = server.dump();
     table.due((0, ""), 0, 1).await.unwrap();
     write_once(&table).await;
     assert!(!table.has_rollback());
-    server.sql(restore);
+    server.sql(&restore);
     write_once(&table).await;
     assert!(table.has_rollback());
-    table.clear_rollback();
+    table.clear_rollback(false);
     write_once(&table).await;
     assert!(!table.has_rollback());
 }
