@@ -76,9 +76,8 @@ impl StoreHealth {
         self.0.lock().rolled_back.clone()
     }
 
-    /// Returns whether the store was rolled back before.
-    pub(crate) fn set_rolled_back(&self, id: Option<String>) -> bool {
-        std::mem::replace(&mut self.0.lock().rolled_back, id).is_some()
+    pub(crate) fn set_rolled_back(&self, id: Option<String>) {
+        self.0.lock().rolled_back = id;
     }
 
     pub(crate) fn has_asynchronous_standbys(&self) -> bool {

@@ -99,18 +99,23 @@ impl Position {
         }
     }
 
-    /// Continues with new counters.
+    /// Continues with new counters, unless it has these.
     #[cfg(feature = "postgres")]
     pub(crate) fn change_writer(&self, writer: u64) {
         let record = &mut self.state.lock().record;
-        (record.writer, record.counts) = (writer, [0; 2]);
+        if record.writer != writer {
+            (record.writer, record.counts) = (writer, [0; 2]);
+        }
     }
 
     /// Also starts to save the position.
     pub(crate) fn clear_rollback(&self, is_accepted: bool) {
         let mut state = self.state.lock();
         state.record.has_rollback = false;
-        state.lost.take_if(|_| is_accepted);
+        if is_accepted && state.lost.take().is_none() {
+            // An idle node has not compared its counts, which may include writes whose loss is now accepted.
+            state.record.counts = [0; 2];
+        }
         drop(state);
         let position = self.clone();
         drop(spawn_blocking(move || position.save_blocking()));

@@ -171,8 +171,10 @@ impl StoreGuard {
             let has_rollback = store.has_rollback().await;
             new = match Owner::parse(&stored) {
                 Some(mut found) if found.is_same_mesh(&own) => {
+                    // A node of 0.1.3 removes the generation, and a copy from its time has none.
+                    let has_lost_finding = found.generation.is_none() && self.health.rolled_back().is_some();
                     // Deleting the record is a way to trust the store.
-                    let lacks_writes = has_rollback && recorded.is_some();
+                    let lacks_writes = (has_rollback || has_lost_finding) && recorded.is_some();
                     if is_accepted && (lacks_writes || found.is_older_than(recorded)) {
                         found.generation = found.generation.max(recorded).max(Some(now_ms));
                         objection = Some("it is an older copy".to_owned());
@@ -205,10 +207,10 @@ impl StoreGuard {
             };
             if new == stored {
                 objection.inspect(|why| self.warn_of_acceptance(id, why));
-                self.report_rollback(id, store, is_older).await;
                 if has_rollback {
                     store.clear_rollback(!is_older).await;
                 }
+                self.report_rollback(id, store, is_older).await;
                 self.was_owned.store(true, Relaxed);
                 return Ok(true);
             }
@@ -224,7 +226,7 @@ impl StoreGuard {
     }
 
     async fn report_rollback(&self, id: StoreId, store: &dyn Owned, is_older: bool) {
-        let was_older = self.health.set_rolled_back(is_older.then(|| id.to_string()));
+        let was_older = self.health.rolled_back().is_some();
         if is_older && !was_older {
             tracing::error!(
                 target: "qmesh::store", service = &*self.service, %id,
@@ -233,6 +235,7 @@ impl StoreGuard {
         } else if was_older && !is_older {
             store.clear_rollback(true).await;
         }
+        self.health.set_rolled_back(is_older.then(|| id.to_string()));
     }
 
     fn own_mesh(&self) -> Owner {

@@ -1,19 +1,18 @@
 //! The mailboxes in one database, which may be a shard.
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::{path::Path, sync::Arc, time::UNIX_EPOCH};
 
-use super::{link::Link, rows, session::Session, shards::Heartbeat, tables};
+use super::{
+    link::Link,
+    rows,
+    session::{COUNTER_LIFETIME, Session},
+    shards::Heartbeat,
+    tables,
+};
 use crate::{
     mailbox::{Applied, Batch, Row, Seq, StoreError},
     position::{Position, Record},
 };
-
-/// A session's counter exists for this long after a commit, less a day for differing clocks.
-const COUNTER_KEPT_FOR: Duration = Duration::from_hours(29 * 24);
 
 pub(super) struct Database {
     pub(super) link: Arc<Link>,
@@ -21,7 +20,7 @@ pub(super) struct Database {
     pub(super) id: Option<u64>,
     session: Option<Session>,
     heartbeat: Option<Heartbeat>,
-    /// The session's holder, and the number and the Unix time of its last synced changes.
+    /// The holder, the number and the Unix time of the node's last synced changes.
     pub(super) position: Position,
 }
 
@@ -52,17 +51,15 @@ impl Database {
         Box::pin(self.check_position()).await
     }
 
-    /// Compares the counter of the node's previous session with its position, and continues with the new session.
+    /// Compares the node's position with the counter of the last session that has synced changes.
     async fn check_position(&mut self) -> Result<(), StoreError> {
         let Record { writer, counts: [expected, written_at], .. } = self.position.get();
-        let session = self.session()?;
-        let (holder, found) = (session.holder, session.commits_of(writer.cast_signed()).await?);
+        let found = self.session()?.commits_of(writer.cast_signed()).await?;
         // A copy without that counter is older than the session, unless the counter has expired.
-        let may_have_expired = unix_seconds().saturating_sub(written_at) > COUNTER_KEPT_FOR.as_secs();
+        let may_have_expired = unix_seconds().saturating_sub(written_at) > COUNTER_LIFETIME.as_secs();
         if found.is_some() || !may_have_expired {
             self.position.check(0, expected, found.unwrap_or(0).cast_unsigned());
         }
-        self.position.change_writer(holder.cast_unsigned());
         self.position.save().await;
         Ok(())
     }
@@ -120,7 +117,8 @@ impl Database {
             )
             .await?;
         if has_synced_changes {
-            let number = session.confirmed.cast_unsigned();
+            let (holder, number) = (session.holder.cast_unsigned(), session.confirmed.cast_unsigned());
+            self.position.change_writer(holder);
             self.position.advance(0, number);
             self.position.advance(1, unix_seconds());
             self.position.save().await;

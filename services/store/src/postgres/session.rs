@@ -27,8 +27,8 @@ use super::{
 };
 use crate::mailbox::StoreError;
 
-/// How long the counter of an idle session is guaranteed to exist. It is deleted an hour after its `since`.
-const COUNTER_LIFETIME: Duration = Duration::from_secs(50 * 60);
+/// How long the counter of an idle session is guaranteed to exist, with a day's margin for differing clocks.
+pub(super) const COUNTER_LIFETIME: Duration = Duration::from_hours(29 * 24);
 
 /// Increments the session's counter. Returns the number of this transaction, and the identity of the store.
 /// Both numbers are kept in the column `holder` of special rows. The counter stays for a month, so that the node can

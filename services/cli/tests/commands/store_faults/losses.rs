@@ -198,15 +198,29 @@ pub(super) async fn a_database_that_loses_the_last_write_under_its_nodes_is_olde
     let restore = copy_between_writes(&mut scene).await;
     restore(&scene);
     ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
-    // The same copy again, which lacks the nodes' note of the rollback. Each node checks its stores every 2 s.
+    // The same copy again, which lacks the nodes' note of the rollback.
     restore(&scene);
+    assert_the_findings_last(&scene).await;
+    // As in a copy from before the upgrade from 0.1.3.
+    scene.database().sql(
+        r#"UPDATE qmesh_stores SET service = regexp_replace(service, '"generation":\d+', '"generation":null')"#,
+    );
+    assert_the_findings_last(&scene).await;
+}
+
+async fn assert_the_findings_last(scene: &Scene) {
+    // Each node checks its stores every 2 s.
     tokio::time::sleep(Duration::from_secs(5)).await;
-    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+    ids_of(scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
 }
 
 /// Other nodes may have advanced the generation of such a copy.
 pub(super) async fn a_database_without_the_last_session_of_a_mailbox_node_is_older(mut scene: Scene) {
     write_each(scene.start().await).await;
+    scene.kill().await;
+    // A session without a write does not count.
+    scene.start().await.shutdown().await;
+    ready(&scene).await;
     scene.kill().await;
     scene.database().sql("DELETE FROM qmesh_mailboxes WHERE starts_with(name, 'qmesh commits of')");
     write_each(scene.start().await).await;

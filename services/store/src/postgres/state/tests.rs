@@ -378,6 +378,20 @@ async fn an_import_excuses_the_lost_commits_of_all_nodes_but_no_later_ones() {
     assert!(!table.has_rollback());
 }
 
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn an_idle_table_on_postgres_does_not_report_a_loss_that_was_accepted() {
+    let server = Server::start();
+    let table = open(&server.url()).await;
+    write_once(&table).await;
+    let restore = server.dump();
+    write_once(&table).await;
+    server.sql(&restore);
+    table.clear_rollback(true);
+    write_once(&table).await;
+    assert!(!table.has_rollback());
+}
+
 async fn write_once(table: &PostgresTable) {
     let token = claim(table, &["a"]).await;
     assert_eq!(table.commit(vec![on("a", write(token, "1"))]).await.unwrap(), [Applied::Done]);
