@@ -61,6 +61,18 @@ class Node:
         self.process = spawn(output() / f"{self.name}.log", *self.host.command(self.command), env=environment)
         wait(f"{self.name} joins", lambda: self.metrics().get("qmesh_directory_nodes"))
 
+    def restart(self) -> None:
+        """Also waits until the stores are open. A mailbox node exits if a fault prevents that, and nothing here supervises it."""
+        self.start()
+        wait(f"{self.name} is ready", self.is_ready)
+
+    def is_ready(self) -> bool:
+        try:
+            urllib.request.urlopen(f"http://{self.metrics_addr}/readyz", timeout=2).close()
+        except OSError:
+            return False
+        return True
+
     def stop(self) -> None:
         code = stop(self.process, seconds=60)
         assert code == 0, f"{self.name} stops with the code {code}"

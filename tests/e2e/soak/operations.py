@@ -22,7 +22,7 @@ def upgrade(node: Node) -> None:
     command, separator, server = node.command.replace("released", "qmesh", 1).partition(" -- ")
     flags = NEW_FLAGS.get(node.name.rpartition("-")[0], "")
     node.command = f"{command} {flags}{separator}{server}"
-    node.start()
+    node.restart()
 
 
 def extension(cluster: Cluster) -> None:
@@ -62,7 +62,7 @@ def crash(node: Node) -> None:
     node.process.kill()
     node.process.wait()
     time.sleep(5)
-    node.start()
+    node.restart()
 
 
 def rollout(cluster: Cluster) -> bool:
