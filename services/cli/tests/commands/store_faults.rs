@@ -42,6 +42,7 @@ faults! {
     losses::a_copy_of_a_running_store_is_older_after_a_write_and_a_crash: file, postgres;
     losses::a_copy_is_older_after_a_later_crash_of_the_host: file;
     losses::only_a_crash_of_the_host_leaves_a_doubt_about_the_last_writes: file;
+    losses::the_latest_copy_takes_a_write_without_a_finding: file;
     losses::only_the_latest_copy_ends_the_finding: file, postgres;
     losses::an_import_ends_the_finding_also_for_a_node_that_was_down: postgres;
     losses::a_database_that_loses_the_last_write_under_its_nodes_is_older: postgres;

@@ -157,6 +157,20 @@ fn crash_the_host(scene: &Scene) {
     }
 }
 
+pub(super) async fn the_latest_copy_takes_a_write_without_a_finding(mut scene: Scene) {
+    let restore_older = copy_between_writes(&mut scene).await;
+    scene.kill().await;
+    let restore_latest = copy(&scene);
+    restore_older(&scene);
+    let caller = scene.start().await;
+    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+    caller.shutdown().await;
+    scene.kill().await;
+    restore_latest(&scene);
+    write_each(scene.start().await).await;
+    ids_of(&scene, "store_rolled_back", 0).await;
+}
+
 pub(super) async fn only_the_latest_copy_ends_the_finding(mut scene: Scene) {
     let restore_older = copy_between_writes(&mut scene).await;
     scene.kill().await;
