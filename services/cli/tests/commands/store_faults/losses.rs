@@ -196,6 +196,7 @@ pub(super) async fn an_import_ends_the_finding_also_for_a_node_that_was_down(mut
     let records = Vec::from_iter(records.map(|file| (fs::read(&file).unwrap(), file)));
     restore(&scene);
     let caller = scene.start().await;
+    ready(&scene).await;
     backups(&scene, "export").await;
     for (service, node) in DURABLE_SERVICES.into_iter().zip(["counters", "replicas", "replicas"]) {
         scene.host.json(&["state", "import", service, service, "--replace", "--node", node]).await;
