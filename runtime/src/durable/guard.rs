@@ -62,7 +62,7 @@ pub struct StoreGuard {
     was_owned: AtomicBool,
     /// The count of writes when the generation was last advanced.
     recorded_writes: AtomicU64,
-    /// When the store last reported a rollback, in Unix milliseconds.
+    /// When the node last found a rollback, in Unix milliseconds.
     rollback_at: AtomicU64,
     /// Whether the registry has yet to learn of an accepted store.
     owes_replacement: AtomicBool,

@@ -381,7 +381,7 @@ async fn run(
     };
     tokio::select! {
         biased;
-        never = writer.run(|| guard.advance(id, &table)) => match never {},
+        never = writer.run(guard, &table) => match never {},
         result = entities => result,
         never = scanner::run(service, &table, &shards) => match never {},
         never = postponed::wake_entities(service, &*table) => match never {},

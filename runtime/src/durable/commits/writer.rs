@@ -21,6 +21,7 @@ use super::{barrier::Barrier, burst::BURST_CHECK};
 use crate::{
     durable::{
         admin::pause::MARKER_KEY,
+        guard::{StoreGuard, StoreId},
         shards,
         store::{Action, Applied, Operation, StoreError, Table},
     },
@@ -154,11 +155,11 @@ impl Queue {
 }
 
 impl Writer<'_> {
-    /// Awaits `prepare` once, before the first write of an entity.
-    pub(in crate::durable) async fn run<F: Future<Output = ()>>(self, prepare: impl Fn() -> F) -> Infallible {
-        let prepared = OnceCell::new();
+    /// Advances the generation of the `store` before the first write of an entity.
+    pub(in crate::durable) async fn run(self, guard: &StoreGuard, store: &Arc<dyn Table>) -> Infallible {
+        let (id, advanced) = (StoreId(store.id()), OnceCell::new());
         shards::run_each(self.shards, |shard, table| {
-            self.write(shard, table, || prepared.get_or_init(&prepare))
+            self.write(shard, table, guard, id, || advanced.get_or_init(|| guard.advance(id, store)))
         })
         .await
     }
@@ -167,6 +168,8 @@ impl Writer<'_> {
         &self,
         shard: usize,
         table: &dyn Table,
+        guard: &StoreGuard,
+        id: StoreId,
         prepare: impl FnOnce() -> F,
     ) -> Infallible {
         let Self { queue, status, .. } = *self;
@@ -187,11 +190,14 @@ impl Writer<'_> {
             let is_write = |operation: &&Operation| matches!(operation.action, Action::Write(..));
             let writes = operations.iter().filter(is_write).count();
             status.begin_commit(shard, operations.len());
-            let has_entity = || operations.iter().filter(is_write).any(|it| &*it.key != MARKER_KEY);
-            if let Some(prepare) = prepare.take_if(|_| has_entity()) {
+            let has_entity = operations.iter().filter(is_write).any(|it| &*it.key != MARKER_KEY);
+            if let Some(prepare) = prepare.take_if(|_| has_entity) {
                 prepare().await;
             }
             let committed = table.commit(operations).await;
+            if has_entity {
+                guard.record_write_to_older_copy(id, table.has_rollback()).await;
+            }
             status.end_commit(shard, committed.as_ref().map(|_| writes).map_err(ToString::to_string));
             match committed {
                 Ok(results) => completions.into_iter().zip(results).for_each(|(done, it)| done(Ok(it))),

@@ -97,6 +97,23 @@ impl StoreGuard {
         Box::pin(self.advance_if(id, store, false)).await;
     }
 
+    /// Call it between a write and its confirmation. Every other copy lacks a write to an older copy, including the one
+    /// that was the latest. So the node then records a generation that none of them has.
+    pub async fn record_write_to_older_copy(&self, id: StoreId, has_rollback: bool) {
+        if has_rollback {
+            self.note_rollback(id);
+        } else if self.health.rolled_back().is_none() {
+            return;
+        }
+        let raised = || {
+            let record = self.record.lock().clone().filter(|it| it.id == id)?;
+            Some(StoreRecord { generation: self.expected_generation(id), ..record })
+        };
+        if let Err(why) = Box::pin(self.change_record(raised)).await {
+            self.warn_of_unrecorded_generation(&why);
+        }
+    }
+
     /// Like [`advance`](Self::advance), after an import. That also ends the report of an older copy.
     pub(in crate::durable) async fn advance_after_import(&self, id: StoreId, store: &dyn Owned) {
         Box::pin(self.advance_if(id, store, true)).await;
@@ -121,10 +138,13 @@ impl StoreGuard {
             let generation = record.generation.max(advanced.clone().unwrap_or_default());
             Some(StoreRecord { generation, boot: Some(current_boot().to_owned()), is_empty: false, ..record })
         };
-        let Err(why) = self.change_record(changed).await.and(advanced) else { return true };
+        let recorded = self.change_record(changed).await.and(advanced);
+        recorded.inspect_err(|why| self.warn_of_unrecorded_generation(why)).is_ok()
+    }
+
+    fn warn_of_unrecorded_generation(&self, why: &StoreError) {
         let service = &*self.service;
         tracing::warn!(target: "qmesh::store", service, %why, "the generation of a store is not recorded");
-        false
     }
 
     /// Returns the store's new generation. An older copy keeps its own, so that it is still recognized after a restart.
@@ -151,7 +171,10 @@ impl StoreGuard {
         owner.add_served_minute(now_ms);
         // If another node has advanced it meanwhile, that serves as well.
         let after = store.swap(&stored, &owner.to_string()).await?.as_deref().and_then(parse);
-        self.report_rollback(id, store, after.as_ref().is_some_and(|it| it.is_older_than(recorded))).await;
+        let is_older = after.as_ref().is_some_and(|it| it.is_older_than(recorded));
+        if self.report_rollback(id, is_older) {
+            store.clear_rollback(true).await;
+        }
         Ok(after.and_then(|it| it.generation))
     }
 
@@ -181,7 +204,7 @@ impl StoreGuard {
                     } else if lacks_writes {
                         // Every node then reports the store, also after a restart.
                         found.generation = Some(0);
-                        self.rollback_at.store(now_ms, Relaxed);
+                        self.note_rollback(id);
                     }
                     (is_older, found.claim) = (found.is_older_than(recorded), None);
                     found.with_roots_of(&own).to_string()
@@ -207,10 +230,10 @@ impl StoreGuard {
             };
             if new == stored {
                 objection.inspect(|why| self.warn_of_acceptance(id, why));
-                if has_rollback {
+                // The report comes first, so that a concurrent write sees either it or the store's rollback.
+                if self.report_rollback(id, is_older) || has_rollback {
                     store.clear_rollback(!is_older).await;
                 }
-                self.report_rollback(id, store, is_older).await;
                 self.was_owned.store(true, Relaxed);
                 return Ok(true);
             }
@@ -225,17 +248,24 @@ impl StoreGuard {
         self.generation_of(id).map(|recorded| recorded.max(self.rollback_at.load(Relaxed)))
     }
 
-    async fn report_rollback(&self, id: StoreId, store: &dyn Owned, is_older: bool) {
+    fn note_rollback(&self, id: StoreId) {
+        // The clock may have been set back.
+        let next = self.generation_of(id).map_or(0, |recorded| recorded.saturating_add(1));
+        self.rollback_at.fetch_max(self.node.clock().now_ms().max(next), Relaxed);
+    }
+
+    /// Returns whether this ends the report.
+    fn report_rollback(&self, id: StoreId, is_older: bool) -> bool {
         let was_older = self.health.rolled_back().is_some();
         if is_older && !was_older {
+            self.note_rollback(id);
             tracing::error!(
                 target: "qmesh::store", service = &*self.service, %id,
                 "the store is an older copy of the one that this node had, so confirmed writes may be lost"
             );
-        } else if was_older && !is_older {
-            store.clear_rollback(true).await;
         }
         self.health.set_rolled_back(is_older.then(|| id.to_string()));
+        was_older && !is_older
     }
 
     fn own_mesh(&self) -> Owner {

@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use qmesh::{
     NodeRef, ServiceClient as _,
-    durable::StoreGuard,
+    durable::{StoreGuard, StoreId},
     server::{ClockReading, ClockWatch},
 };
 use tokio::{
@@ -177,7 +177,11 @@ impl Instance {
         };
         work.batch.is_synced |= is_synced;
         let has_changes = !work.batch.changes.is_empty();
+        let changes_mailbox = work.batch.changes.iter().any(|(row, _)| &*row.mailbox != MEMBERS);
         let mut applied = self.timed(store.apply(std::mem::take(&mut work.batch))).await;
+        if let Some(id) = store.id().filter(|_| changes_mailbox) {
+            self.guard.record_write_to_older_copy(StoreId(id), store.has_rollback()).await;
+        }
         if has_changes {
             self.guard.end_write(applied.as_ref().err());
         }

@@ -44,6 +44,8 @@ faults! {
     losses::only_a_crash_of_the_host_leaves_a_doubt_about_the_last_writes: file;
     losses::the_latest_copy_takes_a_write_without_a_finding: file;
     losses::only_the_latest_copy_ends_the_finding: file, postgres;
+    losses::the_latest_copy_lacks_a_write_to_an_older_one: file, postgres;
+    losses::the_latest_copy_lacks_a_write_right_after_a_rollback: postgres;
     losses::an_import_ends_the_finding_also_for_a_node_that_was_down: postgres;
     losses::a_database_that_loses_the_last_write_under_its_nodes_is_older: postgres;
     losses::a_database_without_the_last_session_of_a_mailbox_node_is_older: postgres;

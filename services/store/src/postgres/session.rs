@@ -37,8 +37,6 @@ const INCREMENT_COUNTER: &str = "
     INSERT INTO qmesh_mailboxes AS counter VALUES ($1, $2, now() + interval '30 days')
     ON CONFLICT (name) DO UPDATE SET holder = counter.holder + 1, since = excluded.since
     RETURNING holder, (SELECT holder FROM qmesh_mailboxes WHERE name = $3)";
-const READ_COUNTER: &str = "SELECT holder FROM qmesh_mailboxes WHERE name = $1";
-const ID: &str = "SELECT (SELECT holder FROM qmesh_mailboxes WHERE name = $1)";
 
 /// An open store.
 pub(super) struct Session {
@@ -114,8 +112,12 @@ impl Session {
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Failure> {
         let attempt = |connection: Arc<Connection>| async move {
-            let id =
-                async { Ok(connection.client.query_typed_one(ID, &[(&tables::ID_ROW, Type::TEXT)]).await?) };
+            let id = async {
+                Ok(connection
+                    .client
+                    .query_typed_one(tables::HOLDER, &[(&tables::ID_ROW, Type::TEXT)])
+                    .await?)
+            };
             let (id, rows) = tokio::try_join!(biased; id, connection.commit_with(query, parameters))?;
             tables::check_id(id.try_get(0)?, Some(self.id)).map(|_| rows)
         };
@@ -129,8 +131,8 @@ impl Session {
 
     /// Returns the number of transactions that an earlier session has committed, unless its counter has expired.
     pub(super) async fn commits_of(&self, holder: i64) -> Result<Option<i64>, Failure> {
-        let rows = self.query("", READ_COUNTER, &[(&counter_of(holder), Type::TEXT)]).await?;
-        Ok(rows.first().map(|row| row.try_get(0)).transpose()?)
+        let rows = self.query("", tables::HOLDER, &[(&counter_of(holder), Type::TEXT)]).await?;
+        Ok(rows.first().map_or(Ok(None), |row| row.try_get(0))?)
     }
 
     /// Returns the number of the transaction that has begun.

@@ -35,7 +35,8 @@ const CREATE: &str = "
         PRIMARY KEY (mailbox, at, origin)
     )";
 const NEW_ID: &str = "INSERT INTO qmesh_mailboxes VALUES ($1, $2, 'infinity') ON CONFLICT DO NOTHING";
-const ID: &str = "SELECT holder FROM qmesh_mailboxes WHERE name = $1";
+/// The number in a special row, or null without that row.
+pub(super) const HOLDER: &str = "SELECT (SELECT holder FROM qmesh_mailboxes WHERE name = $1)";
 
 /// The owner is in the name of another special row, after this prefix. The lock orders its changes.
 const OWNER_ROW: &str = "qmesh owner ";
@@ -76,8 +77,8 @@ pub(super) async fn open(client: &Client, known: Option<u64>, is_shard: bool) ->
     if known.is_none() {
         client.query_typed(NEW_ID, &[(&ID_ROW, Type::TEXT), (&new.cast_signed(), Type::INT8)]).await?;
     }
-    let found = client.query_typed_opt(ID, &[(&ID_ROW, Type::TEXT)]).await?;
-    check_id(found.map(|row| row.try_get(0)).transpose()?, known)
+    let found = client.query_typed_one(HOLDER, &[(&ID_ROW, Type::TEXT)]).await?;
+    check_id(found.try_get(0)?, known)
 }
 
 /// Those of `tables` that do not exist.

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     Scene,
-    users::{Confirmed, assert_no_write_is_confirmed, write_each},
+    users::{Confirmed, assert_no_write_is_confirmed, write_each, write_each_until_confirmed},
 };
 
 const NODES: [&str; 3] = ["counters", "replicas", "post"];
@@ -186,6 +186,42 @@ pub(super) async fn only_the_latest_copy_ends_the_finding(mut scene: Scene) {
         caller.shutdown().await;
         scene.kill().await;
     }
+}
+
+pub(super) async fn the_latest_copy_lacks_a_write_to_an_older_one(mut scene: Scene) {
+    let restore_older = copy_between_writes(&mut scene).await;
+    // The store is ahead of the older copy even after that has taken a write.
+    write_each(scene.caller().await).await;
+    scene.kill().await;
+    let restore_latest = copy(&scene);
+    restore_older(&scene);
+    write_each(scene.start().await).await;
+    scene.kill().await;
+    crash_the_host(&scene);
+    restore_latest(&scene);
+    let caller = scene.start().await;
+    scene.accepted = ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+    caller.shutdown().await;
+    scene.kill().await;
+    write_each(scene.start().await).await;
+    ids_of(&scene, "store_rolled_back", 0).await;
+}
+
+pub(super) async fn the_latest_copy_lacks_a_write_right_after_a_rollback(mut scene: Scene) {
+    let restore_older = copy_between_writes(&mut scene).await;
+    let caller = scene.caller().await;
+    scene.signal("STOP");
+    let restore_latest = copy(&scene);
+    restore_older(&scene);
+    scene.signal("CONT");
+    write_each_until_confirmed(caller).await;
+    scene.kill().await;
+    // This start records the rollback in the older copy, and writes nothing.
+    scene.start().await.shutdown().await;
+    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len() + 1).await;
+    scene.kill().await;
+    restore_latest(&scene);
+    assert_the_stores_are_older(scene).await;
 }
 
 pub(super) async fn an_import_ends_the_finding_also_for_a_node_that_was_down(mut scene: Scene) {

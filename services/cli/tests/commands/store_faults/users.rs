@@ -96,6 +96,17 @@ pub(super) async fn write_each(node: Node) {
     node.shutdown().await;
 }
 
+/// Like [`write_each`], after a rollback, which fences the activations.
+pub(super) async fn write_each_until_confirmed(node: Node) {
+    for user in USERS {
+        eventually(STEP_TIMEOUT, &format!("the {user} confirms a write"), async || {
+            Box::pin(write(&node, user)).await.inspect_err(|why| eprintln!("{why}")).is_ok()
+        })
+        .await;
+    }
+    node.shutdown().await;
+}
+
 async fn write(node: &Node, user: &str) -> anyhow::Result<()> {
     let replicas = Replicas::new(node);
     match user {
