@@ -62,8 +62,10 @@ pub struct StoreGuard {
     was_owned: AtomicBool,
     /// The count of writes when the generation was last advanced.
     recorded_writes: AtomicU64,
-    /// When the node last found a rollback, in Unix milliseconds.
+    /// When the store last reported a rollback, in Unix milliseconds.
     rollback_at: AtomicU64,
+    /// When the node found that the store is an older copy, in Unix milliseconds, until that report ends.
+    older_since: Mutex<Option<u64>>,
     /// Whether the registry has yet to learn of an accepted store.
     owes_replacement: AtomicBool,
     refusal: OnceLock<StoreError>,
@@ -111,6 +113,7 @@ impl StoreGuard {
             was_owned: AtomicBool::new(false),
             recorded_writes: AtomicU64::new(0),
             rollback_at: AtomicU64::new(0),
+            older_since: Mutex::default(),
             owes_replacement: AtomicBool::new(false),
             refusal: OnceLock::new(),
         }

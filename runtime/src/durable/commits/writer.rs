@@ -194,10 +194,11 @@ impl Writer<'_> {
             if let Some(prepare) = prepare.take_if(|_| has_entity) {
                 prepare().await;
             }
-            let committed = table.commit(operations).await;
-            if has_entity {
-                guard.record_write_to_older_copy(id, table.has_rollback()).await;
-            }
+            let committed = if has_entity {
+                commit_entities(table, guard, id, operations).await
+            } else {
+                table.commit(operations).await
+            };
             status.end_commit(shard, committed.as_ref().map(|_| writes).map_err(ToString::to_string));
             match committed {
                 Ok(results) => completions.into_iter().zip(results).for_each(|(done, it)| done(Ok(it))),
@@ -207,6 +208,17 @@ impl Writer<'_> {
             tokio::task::coop::consume_budget().await;
         }
     }
+}
+
+async fn commit_entities(
+    table: &dyn Table,
+    guard: &StoreGuard,
+    id: StoreId,
+    operations: Vec<Operation>,
+) -> Result<Vec<Applied>, StoreError> {
+    guard.record_write_to_older_copy(id, table.has_rollback()).await?;
+    let committed = table.commit(operations).await;
+    guard.record_write_to_older_copy(id, table.has_rollback()).await.and(committed)
 }
 
 impl Drop for Writer<'_> {

@@ -13,6 +13,8 @@ const OWNER_ROOTS_MAX: usize = 32;
 const ROOT_ID_CHARACTERS: usize = 16;
 /// The number of minutes with writes that a store records.
 const SERVED_MINUTES: usize = 11;
+/// The generation of a store that a node has found to be an older copy.
+const OLDER_COPY: u64 = 0;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Owner {
@@ -60,9 +62,14 @@ impl Owner {
         self.mesh == other.mesh && self.roots.iter().any(|root| other.roots.contains(root))
     }
 
-    /// Whether the store lacks writes that it had at the `recorded` generation.
+    /// Whether the store lacks writes that it had at the `recorded` generation, or any node has found that it lacks some.
     pub(super) fn is_older_than(&self, recorded: Option<u64>) -> bool {
-        self.generation.is_some() && self.generation < recorded
+        self.generation.is_some_and(|generation| generation == OLDER_COPY || Some(generation) < recorded)
+    }
+
+    /// Every node then reports the store, also after a restart or without a record.
+    pub(super) const fn mark_as_older(&mut self) {
+        self.generation = Some(OLDER_COPY);
     }
 
     pub(super) fn add_served_minute(&mut self, unix_ms: u64) {

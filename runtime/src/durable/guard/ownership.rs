@@ -97,21 +97,29 @@ impl StoreGuard {
         Box::pin(self.advance_if(id, store, false)).await;
     }
 
-    /// Call it between a write and its confirmation. Every other copy lacks a write to an older copy, including the one
-    /// that was the latest. So the node then records a generation that none of them has.
-    pub async fn record_write_to_older_copy(&self, id: StoreId, has_rollback: bool) {
+    /// Every other copy lacks a write to an older copy, including the one that was the latest. So the node then records a
+    /// generation that none of them has.
+    ///
+    /// Call it before each write, since a retry may confirm a write that has taken effect. Call it again afterwards, since
+    /// the write itself may reveal the rollback. The write fails if either call does.
+    pub async fn record_write_to_older_copy(
+        &self,
+        id: StoreId,
+        has_rollback: bool,
+    ) -> Result<(), StoreError> {
         if has_rollback {
-            self.note_rollback(id);
-        } else if self.health.rolled_back().is_none() {
-            return;
+            self.note_older_copy(id, self.node.clock().now_ms());
         }
+        let Some(found_at) = *self.older_since.lock() else { return Ok(()) };
         let raised = || {
             let record = self.record.lock().clone().filter(|it| it.id == id)?;
-            Some(StoreRecord { generation: self.expected_generation(id), ..record })
+            Some(StoreRecord { generation: record.generation.max(Some(found_at)), ..record })
         };
-        if let Err(why) = Box::pin(self.change_record(raised)).await {
-            self.warn_of_unrecorded_generation(&why);
-        }
+        Box::pin(self.change_record(raised)).await.map_err(|why| {
+            StoreError::new(format!(
+                "the store is an older copy, and the node cannot record a write to it: {why}"
+            ))
+        })
     }
 
     /// Like [`advance`](Self::advance), after an import. That also ends the report of an older copy.
@@ -138,16 +146,13 @@ impl StoreGuard {
             let generation = record.generation.max(advanced.clone().unwrap_or_default());
             Some(StoreRecord { generation, boot: Some(current_boot().to_owned()), is_empty: false, ..record })
         };
-        let recorded = self.change_record(changed).await.and(advanced);
-        recorded.inspect_err(|why| self.warn_of_unrecorded_generation(why)).is_ok()
-    }
-
-    fn warn_of_unrecorded_generation(&self, why: &StoreError) {
+        let Err(why) = self.change_record(changed).await.and(advanced) else { return true };
         let service = &*self.service;
         tracing::warn!(target: "qmesh::store", service, %why, "the generation of a store is not recorded");
+        false
     }
 
-    /// Returns the store's new generation. An older copy keeps its own, so that it is still recognized after a restart.
+    /// Returns the store's new generation. That of an older copy stays, so that it is still recognized after a restart.
     async fn next_generation(
         &self,
         id: StoreId,
@@ -172,7 +177,7 @@ impl StoreGuard {
         // If another node has advanced it meanwhile, that serves as well.
         let after = store.swap(&stored, &owner.to_string()).await?.as_deref().and_then(parse);
         let is_older = after.as_ref().is_some_and(|it| it.is_older_than(recorded));
-        if self.report_rollback(id, is_older) {
+        if self.report_rollback(id, is_older, now_ms) {
             store.clear_rollback(true).await;
         }
         Ok(after.and_then(|it| it.generation))
@@ -184,7 +189,7 @@ impl StoreGuard {
             self.load_record().await?;
         }
         let (recorded, is_accepted) = (self.expected_generation(id), is_first && self.is_accepted(id));
-        let now_ms = self.node.clock().now_ms();
+        let (last_given, now_ms) = (self.generation_of(id), self.node.clock().now_ms());
         let may_claim = is_first && !is_accepted && current.is_database() && self.has_fresh_mesh();
         let (mut expected, mut new) = (String::new(), String::new());
         // Why the node would have refused the store, if it has not.
@@ -202,9 +207,10 @@ impl StoreGuard {
                         found.generation = found.generation.max(recorded).max(Some(now_ms));
                         objection = Some("it is an older copy".to_owned());
                     } else if lacks_writes {
-                        // Every node then reports the store, also after a restart.
-                        found.generation = Some(0);
-                        self.note_rollback(id);
+                        found.mark_as_older();
+                        self.rollback_at.store(now_ms, Relaxed);
+                    } else if found.is_older_than(last_given) {
+                        found.mark_as_older();
                     }
                     (is_older, found.claim) = (found.is_older_than(recorded), None);
                     found.with_roots_of(&own).to_string()
@@ -231,7 +237,7 @@ impl StoreGuard {
             if new == stored {
                 objection.inspect(|why| self.warn_of_acceptance(id, why));
                 // The report comes first, so that a concurrent write sees either it or the store's rollback.
-                if self.report_rollback(id, is_older) || has_rollback {
+                if self.report_rollback(id, is_older, now_ms) || has_rollback {
                     store.clear_rollback(!is_older).await;
                 }
                 self.was_owned.store(true, Relaxed);
@@ -248,21 +254,23 @@ impl StoreGuard {
         self.generation_of(id).map(|recorded| recorded.max(self.rollback_at.load(Relaxed)))
     }
 
-    fn note_rollback(&self, id: StoreId) {
+    fn note_older_copy(&self, id: StoreId, now_ms: u64) {
         // The clock may have been set back.
         let next = self.generation_of(id).map_or(0, |recorded| recorded.saturating_add(1));
-        self.rollback_at.fetch_max(self.node.clock().now_ms().max(next), Relaxed);
+        self.older_since.lock().get_or_insert_with(|| now_ms.max(next));
     }
 
     /// Returns whether this ends the report.
-    fn report_rollback(&self, id: StoreId, is_older: bool) -> bool {
+    fn report_rollback(&self, id: StoreId, is_older: bool, now_ms: u64) -> bool {
         let was_older = self.health.rolled_back().is_some();
         if is_older && !was_older {
-            self.note_rollback(id);
+            self.note_older_copy(id, now_ms);
             tracing::error!(
                 target: "qmesh::store", service = &*self.service, %id,
                 "the store is an older copy of the one that this node had, so confirmed writes may be lost"
             );
+        } else if was_older && !is_older {
+            *self.older_since.lock() = None;
         }
         self.health.set_rolled_back(is_older.then(|| id.to_string()));
         was_older && !is_older

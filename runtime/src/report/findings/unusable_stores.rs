@@ -37,8 +37,8 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
                 "{node} serves {service} from an older copy of its store, so confirmed writes may be lost"
             );
             let advice = format!(
-                "restart {node} with the latest copy, or with `--accept-store {ids}` to keep this one. After a write \
-                 to an older copy, no copy is complete: export what you need, and accept the one that you keep"
+                "restart {node} with the latest copy, or with `--accept-store {ids}` to keep this one. If {node} has \
+                 written to an older copy, every copy lacks writes, and the one that you keep needs the flag"
             );
             found.push(warning("store_rolled_back", service, what, advice).error());
         }

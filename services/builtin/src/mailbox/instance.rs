@@ -22,7 +22,7 @@ use tokio::{
 
 use crate::{
     mailbox::{
-        Limits, MailboxClient, MailboxError, Store, StoreError,
+        Applied, Batch, Limits, MailboxClient, MailboxError, Store, StoreError,
         access::Instances,
         forward_step::ForwardStep,
         instance_state::{InstancePhase, InstanceState, MEMBERS},
@@ -177,11 +177,7 @@ impl Instance {
         };
         work.batch.is_synced |= is_synced;
         let has_changes = !work.batch.changes.is_empty();
-        let changes_mailbox = work.batch.changes.iter().any(|(row, _)| &*row.mailbox != MEMBERS);
-        let mut applied = self.timed(store.apply(std::mem::take(&mut work.batch))).await;
-        if let Some(id) = store.id().filter(|_| changes_mailbox) {
-            self.guard.record_write_to_older_copy(StoreId(id), store.has_rollback()).await;
-        }
+        let mut applied = self.timed(self.apply(store, std::mem::take(&mut work.batch))).await;
         if has_changes {
             self.guard.end_write(applied.as_ref().err());
         }
@@ -190,6 +186,17 @@ impl Instance {
         self.guard.set_problem(state.store_problem());
         state.finish_work(work, &mut applied);
         applied.map(drop)
+    }
+
+    async fn apply(&self, store: &mut dyn Store, batch: Batch) -> Result<Applied, StoreError> {
+        let changes_mailbox = batch.changes.iter().any(|(row, _)| &*row.mailbox != MEMBERS);
+        let Some(id) = store.id().filter(|_| changes_mailbox).map(StoreId) else {
+            return store.apply(batch).await;
+        };
+        self.guard.record_write_to_older_copy(id, store.has_rollback()).await.map_err(StoreError::new)?;
+        let applied = store.apply(batch).await;
+        self.guard.record_write_to_older_copy(id, store.has_rollback()).await.map_err(StoreError::new)?;
+        applied
     }
 
     /// Releases all leases, and closes the store.

@@ -46,6 +46,9 @@ faults! {
     losses::only_the_latest_copy_ends_the_finding: file, postgres;
     losses::the_latest_copy_lacks_a_write_to_an_older_one: file, postgres;
     losses::the_latest_copy_lacks_a_write_right_after_a_rollback: postgres;
+    losses::an_older_copy_confirms_no_write_that_its_node_cannot_record: postgres;
+    losses::a_return_to_the_latest_copy_ends_the_finding_of_an_idle_node: postgres;
+    losses::a_node_without_a_record_reports_a_copy_that_was_found_older: file, postgres;
     losses::an_import_ends_the_finding_also_for_a_node_that_was_down: postgres;
     losses::a_database_that_loses_the_last_write_under_its_nodes_is_older: postgres;
     losses::a_database_without_the_last_session_of_a_mailbox_node_is_older: postgres;

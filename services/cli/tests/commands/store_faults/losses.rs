@@ -2,6 +2,7 @@
 
 use std::{fs, path::PathBuf, time::Duration};
 
+use qmesh_services::mailbox::STORE_RECORD;
 use qmesh_test_support::{files::move_file, process::STEP_TIMEOUT, wait::eventually};
 use serde_json::Value;
 
@@ -224,11 +225,58 @@ pub(super) async fn the_latest_copy_lacks_a_write_right_after_a_rollback(mut sce
     assert_the_stores_are_older(scene).await;
 }
 
+pub(super) async fn an_older_copy_confirms_no_write_that_its_node_cannot_record(mut scene: Scene) {
+    let restore = copy_between_writes(&mut scene).await;
+    scene.kill().await;
+    restore(&scene);
+    let caller = scene.start().await;
+    ready(&scene).await;
+    // Even root cannot replace a directory with a file.
+    for record in records(&scene) {
+        fs::remove_file(&record).unwrap();
+        fs::create_dir(record).unwrap();
+    }
+    assert_no_write_is_confirmed(caller).await;
+}
+
+/// Only the generations change here, as when a proxy leads an idle node to a stale clone for a while.
+pub(super) async fn a_return_to_the_latest_copy_ends_the_finding_of_an_idle_node(mut scene: Scene) {
+    write_each(scene.start().await).await;
+    scene.stop().await;
+    let caller = scene.start().await;
+    ready(&scene).await;
+    scene.database().sql(
+        r#"CREATE TABLE latest AS TABLE qmesh_stores;
+           UPDATE qmesh_stores SET service = regexp_replace(service, '"generation":\d+', '"generation":1')"#,
+    );
+    ids_of(&scene, "store_rolled_back", DURABLE_SERVICES.len()).await;
+    scene.database().sql(
+        "UPDATE qmesh_stores SET service = latest.service FROM latest WHERE qmesh_stores.id = latest.id",
+    );
+    ids_of(&scene, "store_rolled_back", 0).await;
+    write_each(caller).await;
+    scene.kill().await;
+    write_each(scene.start().await).await;
+    ids_of(&scene, "store_rolled_back", 0).await;
+}
+
+/// As after the replacement of a pod that has no volume.
+pub(super) async fn a_node_without_a_record_reports_a_copy_that_was_found_older(mut scene: Scene) {
+    let restore = copy_between_writes(&mut scene).await;
+    scene.stop().await;
+    crash_the_host(&scene);
+    restore(&scene);
+    scene.start().await.shutdown().await;
+    ready(&scene).await;
+    scene.kill().await;
+    records(&scene).iter().for_each(|record| fs::remove_file(record).unwrap());
+    assert_the_stores_are_older(scene).await;
+}
+
 pub(super) async fn an_import_ends_the_finding_also_for_a_node_that_was_down(mut scene: Scene) {
     let restore = copy_between_writes(&mut scene).await;
     scene.kill().await;
-    let records = [files(&scene, ".position"), files(&scene, ".json")].concat().into_iter();
-    let records = records.filter(|file| file.file_name().unwrap().to_str().unwrap().starts_with("store-"));
+    let records = [files(&scene, ".position"), records(&scene)].concat().into_iter();
     let records = Vec::from_iter(records.map(|file| (fs::read(&file).unwrap(), file)));
     restore(&scene);
     let caller = scene.start().await;
@@ -402,6 +450,13 @@ fn files(scene: &Scene, end: &str) -> Vec<PathBuf> {
     let list = |directory: PathBuf| directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
     let all = list(scene.host.path().join(".qmesh/nodes")).filter(|it| it.is_dir()).flat_map(list);
     all.filter(|file| file.to_str().unwrap().ends_with(end)).collect()
+}
+
+/// The files in which the nodes record their stores.
+fn records(scene: &Scene) -> Vec<PathBuf> {
+    let mut records = files(scene, ".json");
+    records.retain(|file| file.file_name().unwrap().to_str().unwrap().starts_with("store-"));
+    [records, files(scene, STORE_RECORD)].concat()
 }
 
 async fn backups(scene: &Scene, verb: &str) {
