@@ -161,13 +161,19 @@ impl Server {
         self.run("pg_ctl", &["promote", "--wait"]);
     }
 
-    /// Dumps the tables with `pg_dump`. Returns a command for [`sql`](Self::sql) that restores them.
+    /// Dumps the tables with `pg_dump`. Returns a command for [`sql`](Self::sql) that restores them in one transaction.
+    ///
+    /// # Panics
+    /// If the script cannot be written.
     #[must_use]
     pub fn dump(&self) -> String {
         static DUMPS: AtomicUsize = AtomicUsize::new(0);
         let file = format!("dump-{}.sql", DUMPS.fetch_add(1, Relaxed));
         self.run("pg_dump", &["--clean", "--if-exists", "--file", &file, &self.url()]);
-        format!(r"\i {file}")
+        // In a deadlock with a running node, the node's transaction is the one that fails.
+        let script = format!("SET deadlock_timeout = '1h';\nBEGIN;\n\\i {file}\nCOMMIT;\n");
+        fs::write(self.file(&format!("restore-{file}")), script).expect("the directory is writable");
+        format!(r"\i restore-{file}")
     }
 
     fn new(port: u16) -> Self {

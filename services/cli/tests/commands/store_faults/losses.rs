@@ -210,11 +210,8 @@ pub(super) async fn the_latest_copy_lacks_a_write_to_an_older_one(mut scene: Sce
 
 pub(super) async fn the_latest_copy_lacks_a_write_right_after_a_rollback(mut scene: Scene) {
     let restore_older = copy_between_writes(&mut scene).await;
-    let caller = scene.caller().await;
-    scene.signal("STOP");
-    let restore_latest = copy(&scene);
+    let (caller, restore_latest) = (scene.caller().await, copy(&scene));
     restore_older(&scene);
-    scene.signal("CONT");
     write_each_until_confirmed(caller).await;
     scene.kill().await;
     // This start records the rollback in the older copy, and writes nothing.
