@@ -10,6 +10,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
+from e2e.soak import heap
 from e2e.soak.ledger import output, reporting
 from e2e.soak.shards import Shards
 from e2e.support import links
@@ -58,7 +59,7 @@ class Node:
         if self.folder.exists():
             settings["CERT"] = f"{self.name}/{self.name}.pem"
         environment = os.environ | {f"QMESH_{name}": value for name, value in settings.items()}
-        self.process = spawn(output() / f"{self.name}.log", *self.host.command(self.command), env=environment)
+        self.process = spawn(output() / f"{self.name}.log", *self.host.command(heap.preloaded(self.command)), env=environment)
         wait(f"{self.name} joins", lambda: self.metrics().get("qmesh_directory_nodes"))
 
     def restart(self) -> None:
@@ -107,6 +108,7 @@ class Cluster:
         postgres = spawn(output() / "postgres.log", "bash", ROOT / "tests/e2e/manual/postgres.sh", "10.0.1.1")
         assert postgres.wait() == 0, "PostgreSQL does not start; see postgres.log"
         self.shards = Shards()
+        heap.build()
         (FOLDER / "released").symlink_to(os.environ["SOAK_RELEASED"])
         os.environ.update(PATH=f"{os.environ['PATH']}:{FOLDER}", PGPASSWORD="change me", QMESH_BINARY=str(shutil.which("qmesh")), no_proxy="*")
         self.hosts["a"].run("released ca init --mesh soak")

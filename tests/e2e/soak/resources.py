@@ -8,6 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from e2e.soak import heap
 from e2e.soak.cluster import RETENTION_MINUTES, Cluster, sql
 from e2e.soak.ledger import record
 from e2e.soak.shards import DATABASES
@@ -31,9 +32,11 @@ def sample(cluster: Cluster) -> None:
         metrics = node.metrics()
         if tasks := metrics.get("qmesh_tasks"):
             amounts["tasks"][node.name] = int(tasks)
-        if metrics and node.name in amounts["memory"]:
-            amounts["memory without traces"][node.name] = amounts["memory"][node.name] - int(metrics.get("qmesh_traces_size_bytes", 0))
-    amounts["memory without traces"].update({owner: amount for owner, amount in amounts["memory"].items() if owner.startswith("python-")})
+        for resource in ("memory", "heap"):
+            if metrics and (amount := amounts[resource][node.name]):
+                amounts[f"{resource} without traces"][node.name] = amount - int(metrics.get("qmesh_traces_size_bytes", 0))
+    # Python has an allocator of its own.
+    amounts["memory of Python"].update({owner: amount for owner, amount in amounts["memory"].items() if owner.startswith("python-")})
     for database, query in databases(cluster).items():
         measure_database(database, query, amounts)
     for resource, by_owner in amounts.items():
@@ -64,6 +67,7 @@ def measure(process: Path, amounts: Amounts) -> None:
         status = dict(re.findall(r"(\w+):\s+(\S+)", (process / "status").read_text()))
         owner = f"python-{name[1]}" if status["Name"].startswith("python") else name[1]
         amounts["memory"][owner] += (int(status["RssAnon"]) + int(status["VmSwap"])) * 1024
+        amounts["heap"][owner] += heap.live_bytes(process.name)
         amounts["threads"][owner] += int(status["Threads"])
         amounts["descriptors"][owner] += len(os.listdir(process / "fd"))
 

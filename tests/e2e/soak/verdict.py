@@ -26,7 +26,10 @@ STEADY_MIN = 30 * 60
 GROWTH_MAX = 0.05
 NOISE = {
     # Under a paced load, the retained traces take longer than the run to reach their limit.
-    "memory without traces": 2**19,
+    "heap without traces": 2**19,
+    "memory of Python": 2**19,
+    # When new traces come from another thread, the arena that had the evicted ones keeps up to 8 MiB as free memory.
+    "memory without traces": 2**23,
     "descriptors": 2,
     "threads": 2,
     "tasks": 5,
