@@ -97,8 +97,8 @@ impl StoreGuard {
         Box::pin(self.advance_if(id, store, false)).await;
     }
 
-    /// Every other copy lacks a write to an older copy, including the one that was the latest. So the node then records a
-    /// generation that none of them has.
+    /// If the store is an older copy, records a generation that no copy has. The write will be missing from all other
+    /// copies, including the one that was the latest, so the node must report them too.
     ///
     /// Call it before each write, since a retry may confirm a write that has taken effect. Call it again afterwards, since
     /// the write itself may reveal the rollback. The write fails if either call does.
@@ -152,7 +152,7 @@ impl StoreGuard {
         false
     }
 
-    /// Returns the store's new generation. That of an older copy stays, so that it is still recognized after a restart.
+    /// Returns the store's new generation. Does not advance an older copy, so that nodes still report it after a restart.
     async fn next_generation(
         &self,
         id: StoreId,
