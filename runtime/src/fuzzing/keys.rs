@@ -10,11 +10,12 @@ use serde_json::json;
 
 use crate::codec::{Codec, FieldNames};
 
+/// Only one variant may recurse into an array. With two, serde's backtracking takes exponential time.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Tree {
     Pair(Box<Self>, u8),
-    List(Vec<Self>),
+    List(Vec<Item>),
     Branch {
         #[serde(alias = "leftId")]
         left_id: u8,
@@ -22,6 +23,12 @@ enum Tree {
         #[serde(flatten)]
         kind: Kind,
     },
+}
+
+#[derive(Serialize, Deserialize)]
+struct Item {
+    left_id: u8,
+    max_age: Option<u8>,
 }
 
 #[derive(Serialize, Deserialize)]
