@@ -4,10 +4,7 @@
 //! Any member can claim to be an issuer and return an arbitrary response. Therefore only a valid certificate
 //! is trusted, issuers are queried in random order, and a refusal never ends the search.
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use qmesh_transport::{
@@ -155,8 +152,8 @@ pub(crate) async fn answer_return(node: &Arc<NodeInner>, certificates: &[Vec<u8>
     let own = node.current_credentials();
     let mut verdict = own.verify_returning(certificates, node.date());
     if let Err(CertificateRefused::NotYetValid { .. }) = verdict {
-        match recorded_start(node, certificates).await {
-            Ok(Some(start)) if start > node.date() => verdict = own.verify_returning(certificates, start),
+        match verify_by_record(node, certificates).await {
+            Ok(Some(recorded @ (Ok(_) | Err(CertificateRefused::Revoked)))) => verdict = recorded,
             Ok(_) => {}
             Err(error) => return Refusal::of(error).into(),
         }
@@ -172,10 +169,25 @@ pub(crate) async fn answer_return(node: &Arc<NodeInner>, certificates: &[Vec<u8>
     }
 }
 
-/// When this node's CA issued the first certificate of a chain, if it was valid at once.
-async fn recorded_start(node: &NodeInner, chain: &[Vec<u8>]) -> Result<Option<SystemTime>, IdentityError> {
+/// Verifies the owner of a chain that is not valid yet by the record of this node's CA. Returns `None` if the
+/// node has no CA, or is stopping.
+async fn verify_by_record(
+    node: &NodeInner,
+    chain: &[Vec<u8>],
+) -> Result<Option<Result<PeerIdentity, CertificateRefused>>, IdentityError> {
     let Some((issuer, leaf)) = node.issuer().cloned().zip(chain.first().cloned()) else { return Ok(None) };
-    task::offload(move || issuer.authority().recorded_start(&leaf)).await.unwrap_or(Ok(None))
+    let (own, chain, now) = (node.current_credentials(), chain.to_vec(), node.date());
+    let verify = move || {
+        let authority = issuer.authority();
+        let verdict = match authority.recorded_start(&leaf)? {
+            Some(start) if start > now => own.verify_returning(&chain, start),
+            // A renewal replaces the record. If its response was lost, or a concurrent request came first, the
+            // owner is judged by that newer certificate of its key.
+            _ => own.verify_returning(&authority.recorded_chain(&leaf)?, now),
+        };
+        Ok(Some(verdict))
+    };
+    task::offload(verify).await.unwrap_or(Ok(None))
 }
 
 /// Handles a control client's request to renew its own certificate.

@@ -96,20 +96,33 @@ impl Authority {
     /// # Errors
     /// The certificate is malformed, or its record cannot be read.
     pub fn recorded_start(&self, certificate: &[u8]) -> Result<Option<SystemTime>, IdentityError> {
-        let Some(dir) = self.dir() else { return Ok(None) };
-        let certificate = CertificateDer::from(certificate);
-        let owner = PeerIdentity::claimed_by(&certificate)?;
-        check_name(owner.name())?;
-        let path = dir.join(RECORDS_DIR).join(record_name(owner.name(), owner.id()));
-        let recorded = pem::certificates(&files::read(&path)?.unwrap_or_default());
-        if recorded.first().is_none_or(|recorded| recorded[..] != certificate[..]) {
+        let Some(path) = self.record_path(certificate)? else { return Ok(None) };
+        if read_chain(&path)?.first().is_none_or(|recorded| recorded != certificate) {
             return Ok(None);
         }
         let written = fs::metadata(&path).and_then(|file| file.modified());
         let written = written.map_err(|source| IdentityError::File { path, source })?;
         // A later time is that of a copy.
-        let start = Validity::of(&certificate)?.not_before;
+        let start = Validity::of(&CertificateDer::from(certificate))?.not_before;
         Ok((start..start + 2 * CLOCK_SKEW).contains(&written).then_some(written))
+    }
+
+    /// Returns the latest chain that this CA has issued for the name and key of a DER-encoded certificate. It
+    /// is empty if there is no record.
+    ///
+    /// # Errors
+    /// The certificate is malformed, or its record cannot be read.
+    pub fn recorded_chain(&self, certificate: &[u8]) -> Result<Vec<Vec<u8>>, IdentityError> {
+        let Some(path) = self.record_path(certificate)? else { return Ok(Vec::new()) };
+        read_chain(&path)
+    }
+
+    /// Returns the path of the record for a certificate's name and key, or `None` for an in-memory CA.
+    fn record_path(&self, certificate: &[u8]) -> Result<Option<PathBuf>, IdentityError> {
+        let Some(dir) = self.dir() else { return Ok(None) };
+        let owner = PeerIdentity::claimed_by(&CertificateDer::from(certificate))?;
+        check_name(owner.name())?;
+        Ok(Some(dir.join(RECORDS_DIR).join(record_name(owner.name(), owner.id()))))
     }
 
     /// Records a certificate. A failure is only logged, so that a CA on read-only media can issue.
@@ -157,6 +170,11 @@ pub(super) fn begin(dir: &Path) -> Result<(), IdentityError> {
 
 fn record_name(name: &str, id: NodeId) -> String {
     format!("{name}.{id}.pem")
+}
+
+fn read_chain(record: &Path) -> Result<Vec<Vec<u8>>, IdentityError> {
+    let text = files::read(record)?.unwrap_or_default();
+    Ok(pem::certificates(&text).iter().map(|der| der.to_vec()).collect())
 }
 
 fn write_record(dir: &Path, file: &str, certificate_pem: &str) -> Result<(), IdentityError> {

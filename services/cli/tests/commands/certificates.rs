@@ -78,6 +78,38 @@ async fn a_future_certificate_is_renewed_only_if_its_record_shows_a_fast_clock()
     fs::File::open(record).unwrap().set_modified(SystemTime::now() + DAY).unwrap();
     let run = client.run(&health).await;
     assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+
+    // The renewal has replaced the record. This client did not receive the response.
+    let unaware = Host::new();
+    issued.write(unaware.path()).unwrap();
+    let run = unaware.run(&health).await;
+    assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+}
+
+#[tokio::test]
+async fn the_record_of_a_future_certificates_key_keeps_its_own_limits() {
+    let (ca_host, cellar) = ca_host().await;
+    let authority = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
+    let mut postdated = IssueOptions::new("ops", Role::Client);
+    postdated.not_before += DAY;
+    postdated.not_after += DAY;
+    let (client, issued) = (Host::new(), authority.issue_with(&postdated).unwrap());
+    issued.write(client.path()).unwrap();
+    let assert_not_renewed = async |expected: &str| {
+        let run = client.run(&["health", "--cert", "ops.pem", "--node", cellar.url()]).await;
+        assert!(run.code == 3 && run.stderr.contains(expected), "{run:?}");
+    };
+
+    let mut later = IssueOptions::new("ops", Role::Client);
+    later.key = Some(issued.key().clone());
+    later.not_after = SystemTime::now() + DAY;
+    authority.issue_with(&later).unwrap();
+    assert_not_renewed("issued for a limited time").await;
+
+    later.not_after = SystemTime::now() + 90 * DAY;
+    authority.issue_with(&later).unwrap();
+    ca_host.json(&["ca", "revoke", "ops", "--client"]).await;
+    assert_not_renewed("revoked").await;
 }
 
 #[tokio::test]
