@@ -4,12 +4,15 @@
 //! Any member can claim to be an issuer and return an arbitrary response. Therefore only a valid certificate
 //! is trusted, issuers are queried in random order, and a refusal never ends the search.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use qmesh_transport::{
-    AdmitError, CertificateRefused, CertificateRequest, Certified, IdentityError, Issuer, JoinRequest,
-    NodeId, PeerIdentity, Role,
+    AdmitError, CLOCK_SKEW, CertificateRefused, CertificateRequest, Certified, IdentityError, Issuer,
+    JoinRequest, NodeId, PeerIdentity, Role,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -151,11 +154,15 @@ pub(crate) async fn answer_renewal(node: &Arc<NodeInner>, peer: PeerIdentity) ->
 pub(crate) async fn answer_return(node: &Arc<NodeInner>, certificates: &[Vec<u8>]) -> Answer {
     let own = node.current_credentials();
     let mut verdict = own.verify_returning(certificates, node.date());
-    if let Err(CertificateRefused::NotYetValid { .. }) = verdict {
-        match verify_by_record(node, certificates).await {
-            Ok(Some(recorded @ (Ok(_) | Err(CertificateRefused::Revoked)))) => verdict = recorded,
-            Ok(_) => {}
-            Err(error) => return Refusal::of(error).into(),
+    if let Err(CertificateRefused::NotYetValid { not_before, .. }) = verdict {
+        let issued_at = UNIX_EPOCH + Duration::from_secs(not_before.as_secs()) + CLOCK_SKEW;
+        match own.verify_chain(certificates, issued_at) {
+            Ok(owner) => match renewable_by_record(node, owner).await {
+                Ok(peer) => verdict = peer.map_or(verdict, Ok),
+                Err(error) => return Refusal::of(error).into(),
+            },
+            revoked @ Err(CertificateRefused::Revoked) => verdict = revoked,
+            Err(_) => {}
         }
     }
     match verdict {
@@ -169,25 +176,25 @@ pub(crate) async fn answer_return(node: &Arc<NodeInner>, certificates: &[Vec<u8>
     }
 }
 
-/// Verifies the owner of a chain that is not valid yet by the record of this node's CA. Returns `None` if the
-/// node has no CA, or is stopping.
-async fn verify_by_record(
+/// Returns the identity that the record of this node's CA allows it to renew, for the owner of an authentic
+/// certificate that is not valid yet.
+async fn renewable_by_record(
     node: &NodeInner,
-    chain: &[Vec<u8>],
-) -> Result<Option<Result<PeerIdentity, CertificateRefused>>, IdentityError> {
-    let Some((issuer, leaf)) = node.issuer().cloned().zip(chain.first().cloned()) else { return Ok(None) };
-    let (own, chain, now) = (node.current_credentials(), chain.to_vec(), node.date());
-    let verify = move || {
+    owner: PeerIdentity,
+) -> Result<Option<PeerIdentity>, IdentityError> {
+    let Some(issuer) = node.issuer().cloned() else { return Ok(None) };
+    let (own, now) = (node.current_credentials(), node.date());
+    let look_up = move || {
         let authority = issuer.authority();
-        let verdict = match authority.recorded_start(&leaf)? {
-            Some(start) if start > now => own.verify_returning(&chain, start),
-            // A renewal replaces the record. If its response was lost, or a concurrent request came first, the
-            // owner is judged by that newer certificate of its key.
-            _ => own.verify_returning(&authority.recorded_chain(&leaf)?, now),
-        };
-        Ok(Some(verdict))
+        if authority.recorded_start(owner.certificate())?.is_some_and(|start| start > now) {
+            return Ok(Some(owner));
+        }
+        // A renewal replaces the record. If its response was lost, or a concurrent request came first, the
+        // recorded certificate takes the place of this one.
+        let recorded = own.verify_returning(&authority.recorded_chain(owner.certificate())?, now);
+        Ok(recorded.ok().filter(|recorded| recorded.role() == owner.role()))
     };
-    task::offload(verify).await.unwrap_or(Ok(None))
+    task::offload(look_up).await.unwrap_or(Ok(None))
 }
 
 /// Handles a control client's request to renew its own certificate.

@@ -197,6 +197,11 @@ pub enum IdentityError {
         /// The node that owns the CA.
         owner: String,
     },
+    /// This host's intermediate CA is not valid yet, so its certificates would not be either.
+    #[error(
+        "the issuing authority is not valid yet: check the clocks of its host and of the root authority's host"
+    )]
+    AuthorityNotYetValid,
     /// A stored revocation list is invalid, so it is unknown which certificates are revoked.
     #[error(
         "{}: {problem}; `qmesh ca revoke --node HOST:PORT` fetches the list from a node of the mesh",

@@ -221,10 +221,14 @@ impl Issuer {
     ///
     /// # Errors
     /// The peer was revoked, or is a client whose certificate has less than the default lifetime. This CA [is
-    /// replaced](Authority::is_replaced), or the certificate could not be issued.
+    /// replaced](Authority::is_replaced) or is not valid yet, or the certificate could not be issued.
     pub fn renew(&self, peer: &PeerIdentity) -> Result<Certified, IdentityError> {
         let authority = self.authority.current();
         authority.check_not_replaced()?;
+        // An unusable certificate would replace the record that a later renewal needs.
+        if authority.is_dated_ahead(SystemTime::now()) {
+            return Err(IdentityError::AuthorityNotYetValid);
+        }
         if authority.has_revoked(peer)? {
             return Err(IdentityError::Revoked { role: peer.role(), name: peer.name().to_owned() });
         }

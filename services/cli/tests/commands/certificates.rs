@@ -113,6 +113,28 @@ async fn the_record_of_a_future_certificates_key_keeps_its_own_limits() {
 }
 
 #[tokio::test]
+async fn a_future_certificate_of_another_ca_or_role_gains_nothing_from_a_record() {
+    let (ca_host, cellar) = ca_host().await;
+    let authority = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
+    let foreign = Authority::init(&ca_host.path().join("foreign"), "home").unwrap();
+    for (issuer, recorded_role) in [(&foreign, Role::Client), (&authority, Role::Node)] {
+        let mut postdated = IssueOptions::new("ops", Role::Client);
+        postdated.not_before += DAY;
+        postdated.not_after += DAY;
+        let (client, issued) = (Host::new(), issuer.issue_with(&postdated).unwrap());
+        issued.write(client.path()).unwrap();
+        let roots = [authority.certificate_pem(), foreign.certificate_pem()].concat();
+        fs::write(client.path().join("authority.pem"), roots).unwrap();
+        let mut recorded = IssueOptions::new("ops", recorded_role);
+        recorded.key = Some(issued.key().clone());
+        authority.issue_with(&recorded).unwrap();
+
+        let run = client.run(&["health", "--cert", "ops.pem", "--node", cellar.url()]).await;
+        assert!(run.code == 3 && run.stderr.contains("the mesh refused this host"), "{run:?}");
+    }
+}
+
+#[tokio::test]
 async fn commands_and_library_clients_renew_through_any_node_even_after_the_expiry() {
     let ((ca_host, cellar), attic) = (ca_host().await, Host::new());
     attic.json(&["join", &invite(&ca_host, &["attic"]).await]).await;

@@ -44,6 +44,17 @@ fn the_root_extends_its_own_intermediate_for_the_same_host_and_key() {
 }
 
 #[test]
+fn an_intermediate_that_is_not_valid_yet_does_not_replace_a_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let root = Authority::init(&dir.path().join("root"), "home").unwrap();
+    let attic = root.delegate_at("attic", &dir.path().join("attic"), SystemTime::now() + DAY).unwrap();
+    let loft = root.issue("loft", Role::Node).unwrap().credentials().unwrap().peer_identity();
+    let renewed = Issuer::open(&dir.path().join("attic")).unwrap().renew(&loft);
+    assert!(renewed.is_err_and(|error| error.to_string().contains("is not valid yet")));
+    assert!(attic.recorded_chain(loft.certificate()).unwrap().is_empty());
+}
+
+#[test]
 fn a_host_with_an_expired_ca_uses_certificates_renewed_by_the_mesh() {
     let dir = tempfile::tempdir().unwrap();
     let (root, attic) = delegated(dir.path(), 366);
