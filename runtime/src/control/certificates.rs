@@ -190,7 +190,8 @@ async fn renewable_by_record(
             return Ok(Some(owner));
         }
         // A renewal replaces the record. If its response was lost, or a concurrent request came first, the
-        // recorded certificate takes the place of this one.
+        // recorded certificate takes the place of this one. The record is read again, because the renewal
+        // may have happened since the check above.
         let recorded = own.verify_returning(&authority.recorded_chain(owner.certificate())?, now);
         Ok(recorded.ok().filter(|recorded| recorded.role() == owner.role()))
     };

@@ -33,6 +33,14 @@ fn aged_client(ca_host: &Host, age: u32, lifetime: u32) -> Host {
     host
 }
 
+/// The options for a certificate of the client `ops` that is valid from tomorrow.
+fn postdated() -> IssueOptions {
+    let mut options = IssueOptions::new("ops", Role::Client);
+    options.not_before += DAY;
+    options.not_after += DAY;
+    options
+}
+
 fn identity(client: &Host) -> Identity {
     let [certificate, key, roots] =
         ["ops.pem", "ops.key.pem", "authority.pem"].map(|file| client.path().join(file));
@@ -64,10 +72,7 @@ async fn a_future_certificate_is_renewed_only_if_its_record_shows_a_fast_clock()
     let (ca_host, cellar) = ca_host().await;
     let client = Host::new();
     let dir = ca_host.path().join(".qmesh/authority");
-    let mut options = IssueOptions::new("ops", Role::Client);
-    options.not_before += DAY;
-    options.not_after += DAY;
-    let issued = Authority::open(&dir).unwrap().issue_with(&options).unwrap();
+    let issued = Authority::open(&dir).unwrap().issue_with(&postdated()).unwrap();
     issued.write(client.path()).unwrap();
     let health = ["health", "--cert", "ops.pem", "--node", cellar.url()];
     let run = client.run(&health).await;
@@ -90,10 +95,7 @@ async fn a_future_certificate_is_renewed_only_if_its_record_shows_a_fast_clock()
 async fn the_record_of_a_future_certificates_key_keeps_its_own_limits() {
     let (ca_host, cellar) = ca_host().await;
     let authority = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
-    let mut postdated = IssueOptions::new("ops", Role::Client);
-    postdated.not_before += DAY;
-    postdated.not_after += DAY;
-    let (client, issued) = (Host::new(), authority.issue_with(&postdated).unwrap());
+    let (client, issued) = (Host::new(), authority.issue_with(&postdated()).unwrap());
     issued.write(client.path()).unwrap();
     let assert_not_renewed = async |expected: &str| {
         let run = client.run(&["health", "--cert", "ops.pem", "--node", cellar.url()]).await;
@@ -118,10 +120,7 @@ async fn a_future_certificate_of_another_ca_or_role_gains_nothing_from_a_record(
     let authority = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
     let foreign = Authority::init(&ca_host.path().join("foreign"), "home").unwrap();
     for (issuer, recorded_role) in [(&foreign, Role::Client), (&authority, Role::Node)] {
-        let mut postdated = IssueOptions::new("ops", Role::Client);
-        postdated.not_before += DAY;
-        postdated.not_after += DAY;
-        let (client, issued) = (Host::new(), issuer.issue_with(&postdated).unwrap());
+        let (client, issued) = (Host::new(), issuer.issue_with(&postdated()).unwrap());
         issued.write(client.path()).unwrap();
         let roots = [authority.certificate_pem(), foreign.certificate_pem()].concat();
         fs::write(client.path().join("authority.pem"), roots).unwrap();
