@@ -71,7 +71,7 @@ pub use self::{
     name::{NAME_CHARS_MAX, Role},
     peer::PeerIdentity,
     policy::{Operator, PolicySignatureError, SignedPolicy},
-    records::{IssueRecord, IssueRecords},
+    records::{IssueRecord, IssueRecords, RecordedChain},
     refused::CertificateRefused,
     revocation::{REVOCATIONS_BYTES_MAX, RevocationError, RevocationList, Revocations, RevokedOwner},
 };

@@ -185,14 +185,11 @@ async fn renewable_by_record(
     let Some(issuer) = node.issuer().cloned() else { return Ok(None) };
     let (own, now) = (node.current_credentials(), node.date());
     let look_up = move || {
-        let authority = issuer.authority();
-        if authority.recorded_start(owner.certificate())?.is_some_and(|start| start > now) {
-            return Ok(Some(owner));
-        }
         // A renewal replaces the record. If its response was lost, or a concurrent request came first, the
-        // recorded certificate takes the place of this one. The record is read again, because the renewal
-        // may have happened since the check above.
-        let recorded = own.verify_returning(&authority.recorded_chain(owner.certificate())?, now);
+        // recorded certificate is not the one presented, and takes its place.
+        let Some(chain) = issuer.authority().recorded_chain(owner.certificate())? else { return Ok(None) };
+        let date = chain.start.map_or(now, |start| start.max(now));
+        let recorded = own.verify_returning(&chain.certificates, date);
         Ok(recorded.ok().filter(|recorded| recorded.role() == owner.role()))
     };
     task::offload(look_up).await.unwrap_or(Ok(None))

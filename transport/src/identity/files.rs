@@ -3,8 +3,9 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Write},
+    io::{self, Read, Write},
     path::Path,
+    time::SystemTime,
 };
 
 use super::{IdentityError, pem};
@@ -36,6 +37,21 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
         Ok(bytes) => Ok(Some(pem::text(&bytes))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(file_error(path, error)),
+    }
+}
+
+/// Like [`read`], with the modification time of the same contents, even if the file is replaced meanwhile.
+pub(super) fn read_with_modification_time(
+    path: &Path,
+) -> Result<Option<(String, SystemTime)>, IdentityError> {
+    let read = File::open(path).and_then(|mut file| {
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        Ok((pem::text(&bytes), file.metadata()?.modified()?))
+    });
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| file_error(path, error)),
     }
 }
 

@@ -39,6 +39,17 @@ pub struct IssueRecords {
     pub since: Option<SystemTime>,
 }
 
+/// The latest chain that a CA has issued for one name and key, from [`Authority::recorded_chain`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordedChain {
+    /// The DER-encoded certificates, beginning with the owner's.
+    pub certificates: Vec<Vec<u8>>,
+    /// When the owner's certificate was issued, if its record shows that it was valid at once. If that time is
+    /// in the future, the CA's clock was ahead. Certificates of cc31c7e8 do not state this themselves.
+    pub start: Option<SystemTime>,
+}
+
 /// A certificate that a CA has issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -89,40 +100,22 @@ impl Authority {
         Ok(records)
     }
 
-    /// Returns when this CA issued a DER-encoded certificate, if its record shows that it was valid at once.
-    /// If that time is in the future, the CA's clock was ahead. Certificates of cc31c7e8 do not state this
-    /// themselves.
+    /// Returns the latest chain that this CA has issued for the name and key of a DER-encoded certificate.
     ///
     /// # Errors
     /// The certificate is malformed, or its record cannot be read.
-    pub fn recorded_start(&self, certificate: &[u8]) -> Result<Option<SystemTime>, IdentityError> {
-        let Some(path) = self.record_path(certificate)? else { return Ok(None) };
-        if read_chain(&path)?.first().is_none_or(|recorded| recorded != certificate) {
-            return Ok(None);
-        }
-        let written = fs::metadata(&path).and_then(|file| file.modified());
-        let written = written.map_err(|source| IdentityError::File { path, source })?;
-        // A later time is that of a copy.
-        let start = Validity::of(&CertificateDer::from(certificate))?.not_before;
-        Ok((start..start + 2 * CLOCK_SKEW).contains(&written).then_some(written))
-    }
-
-    /// Returns the latest chain that this CA has issued for the name and key of a DER-encoded certificate. It
-    /// is empty if there is no record.
-    ///
-    /// # Errors
-    /// The certificate is malformed, or its record cannot be read.
-    pub fn recorded_chain(&self, certificate: &[u8]) -> Result<Vec<Vec<u8>>, IdentityError> {
-        let Some(path) = self.record_path(certificate)? else { return Ok(Vec::new()) };
-        read_chain(&path)
-    }
-
-    /// Returns the path of the record for a certificate's name and key, or `None` for an in-memory CA.
-    fn record_path(&self, certificate: &[u8]) -> Result<Option<PathBuf>, IdentityError> {
+    pub fn recorded_chain(&self, certificate: &[u8]) -> Result<Option<RecordedChain>, IdentityError> {
         let Some(dir) = self.dir() else { return Ok(None) };
         let owner = PeerIdentity::claimed_by(&CertificateDer::from(certificate))?;
         check_name(owner.name())?;
-        Ok(Some(dir.join(RECORDS_DIR).join(record_name(owner.name(), owner.id()))))
+        let path = dir.join(RECORDS_DIR).join(record_name(owner.name(), owner.id()));
+        let Some((text, written)) = files::read_with_modification_time(&path)? else { return Ok(None) };
+        let chain = pem::certificates(&text);
+        let Some(leaf) = chain.first() else { return Ok(None) };
+        // A later time is that of a copy.
+        let not_before = Validity::of(leaf)?.not_before;
+        let start = (not_before..not_before + 2 * CLOCK_SKEW).contains(&written).then_some(written);
+        Ok(Some(RecordedChain { certificates: chain.iter().map(|der| der.to_vec()).collect(), start }))
     }
 
     /// Records a certificate. A failure is only logged, so that a CA on read-only media can issue.
@@ -170,11 +163,6 @@ pub(super) fn begin(dir: &Path) -> Result<(), IdentityError> {
 
 fn record_name(name: &str, id: NodeId) -> String {
     format!("{name}.{id}.pem")
-}
-
-fn read_chain(record: &Path) -> Result<Vec<Vec<u8>>, IdentityError> {
-    let text = files::read(record)?.unwrap_or_default();
-    Ok(pem::certificates(&text).iter().map(|der| der.to_vec()).collect())
 }
 
 fn write_record(dir: &Path, file: &str, certificate_pem: &str) -> Result<(), IdentityError> {
@@ -237,13 +225,14 @@ mod tests {
         options.not_before += Duration::from_hours(24);
         let issued = root.issue_with(&options).unwrap().credentials().unwrap();
         let certificate = &issued.certificate_chain()[0];
-        assert_eq!(root.recorded_start(certificate).unwrap(), None);
+        let recorded_start = || root.recorded_chain(certificate).unwrap().unwrap().start;
+        assert_eq!(recorded_start(), None);
 
         let path = dir.path().join(RECORDS_DIR).join(record_name("annex", issued.id()));
         for (minutes, is_original) in [(5, true), (60, false)] {
             let written = issued.begins_at() + Duration::from_mins(minutes);
             fs::File::options().write(true).open(&path).unwrap().set_modified(written).unwrap();
-            assert_eq!(root.recorded_start(certificate).unwrap(), is_original.then_some(written));
+            assert_eq!(recorded_start(), is_original.then_some(written));
         }
     }
 

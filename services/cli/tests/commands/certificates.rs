@@ -92,6 +92,26 @@ async fn a_future_certificate_is_renewed_only_if_its_record_shows_a_fast_clock()
 }
 
 #[tokio::test]
+async fn a_future_certificate_is_renewed_if_the_fast_clock_has_also_dated_its_successor() {
+    let (ca_host, cellar) = ca_host().await;
+    let dir = ca_host.path().join(".qmesh/authority");
+    let authority = Authority::open(&dir).unwrap();
+    let (client, issued) = (Host::new(), authority.issue_with(&postdated()).unwrap());
+    issued.write(client.path()).unwrap();
+    let mut successor = postdated();
+    successor.key = Some(issued.key().clone());
+    authority.issue_with(&successor).unwrap();
+    let health = ["health", "--cert", "ops.pem", "--node", cellar.url()];
+    let run = client.run(&health).await;
+    assert!(run.code != 0 && run.stderr.contains("was not renewed"), "{run:?}");
+
+    let record = dir.join(format!("issued/ops.{}.pem", issued.credentials().unwrap().id()));
+    fs::File::open(record).unwrap().set_modified(SystemTime::now() + DAY).unwrap();
+    let run = client.run(&health).await;
+    assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+}
+
+#[tokio::test]
 async fn the_record_of_a_future_certificates_key_keeps_its_own_limits() {
     let (ca_host, cellar) = ca_host().await;
     let authority = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();

@@ -51,7 +51,7 @@ fn an_intermediate_that_is_not_valid_yet_does_not_replace_a_record() {
     let loft = root.issue("loft", Role::Node).unwrap().credentials().unwrap().peer_identity();
     let renewed = Issuer::open(&dir.path().join("attic")).unwrap().renew(&loft);
     assert!(renewed.is_err_and(|error| error.to_string().contains("is not valid yet")));
-    assert!(attic.recorded_chain(loft.certificate()).unwrap().is_empty());
+    assert!(attic.recorded_chain(loft.certificate()).unwrap().is_none());
 }
 
 #[test]
