@@ -13,13 +13,14 @@ import shutil
 import sys
 import time
 import tomllib
-from collections import defaultdict
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parent.parent
 WORKSPACES = (".", "examples/shop", "tests/bench")
 # Older builds expire, so unused versions leave the cache.
 SECONDS_MAX = 30 * 24 * 3600
+# This part of a build is copied last and removed first: without it, cargo does not trust an incomplete build.
+FINGERPRINT = "fingerprint"
 
 
 def third_party_crates() -> set[str]:
@@ -30,52 +31,44 @@ def third_party_crates() -> set[str]:
 
 
 class Profile:
-    """A profile directory. A build is named CRATE-HASH, and the names of its files contain the same hash."""
+    """A profile directory. A build is named CRATE/HASH, after its directory in `build`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.deps: dict[str, list[Path]] = defaultdict(list)
-        for file in path.glob("deps/*.*"):
-            self.deps[file.name.partition(".")[0].rpartition("-")[2]].append(file)
 
     def builds(self) -> set[str]:
-        return {build.name for build in self.path.glob(".fingerprint/*")}
+        return {f"{build.parent.name}/{build.name}" for build in self.path.glob("build/*/*") if (build / FINGERPRINT).is_dir()}
+
+    def directory(self, build: str) -> Path:
+        return self.path / "build" / build
 
     def has_expired(self, build: str) -> bool:
-        return (self.path / ".fingerprint" / build).stat().st_mtime < time.time() - SECONDS_MAX
+        return (self.directory(build) / FINGERPRINT).stat().st_mtime < time.time() - SECONDS_MAX
 
     def version(self, build: str) -> dict[str, int]:
-        return {file.name: file.stat().st_mtime_ns for file in self.path.glob(f".fingerprint/{build}/*")}
-
-    def parts(self, build: str) -> list[Path]:
-        """The fingerprint comes last: without it, cargo does not trust an interrupted copy."""
-        parts = [*self.deps[build.rpartition("-")[2]], self.path / "build" / build, self.path / ".fingerprint" / build]
-        return [part for part in parts if part.exists()]
+        return {file.name: file.stat().st_mtime_ns for file in self.directory(build).glob(f"{FINGERPRINT}/*")}
 
     def remove(self, build: str) -> None:
-        for part in reversed(self.parts(build)):
-            if part.is_dir():
+        for part in (self.directory(build) / FINGERPRINT, self.directory(build)):
+            if part.exists():
                 shutil.rmtree(part)
-            else:
-                part.unlink()
 
     def copy(self, build: str, destination: Path) -> None:
-        for part in self.parts(build):
-            copy = destination / part.relative_to(self.path)
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            (shutil.copytree if part.is_dir() else shutil.copy2)(part, copy)
+        destination.mkdir(parents=True)
+        for part in sorted(self.directory(build).iterdir(), key=lambda part: part.name == FINGERPRINT):
+            (shutil.copytree if part.is_dir() else shutil.copy2)(part, destination / part.name)
 
 
 def main() -> None:
     if len(sys.argv) != 3:
         sys.exit(__doc__)
     source, destination, crates = Profile(Path(sys.argv[1])), Profile(Path(sys.argv[2])), third_party_crates()
-    current = {build for build in source.builds() if build.rpartition("-")[0] in crates and not source.has_expired(build)}
+    current = {build for build in source.builds() if build.partition("/")[0] in crates and not source.has_expired(build)}
     changed = {build for build in current if source.version(build) != destination.version(build)}
     for build in (destination.builds() - current) | changed:
         destination.remove(build)
     for build in changed:
-        source.copy(build, destination.path)
+        source.copy(build, destination.directory(build))
     print(f"{len(changed)} builds copied from {source.path} to {destination.path}")
 
 

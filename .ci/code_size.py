@@ -26,7 +26,7 @@ def functions(library: Path) -> Counter[str]:
 def main() -> None:
     if len(sys.argv) != 2:
         sys.exit(__doc__)
-    libraries = list(Path(sys.argv[1]).glob("deps/libqmesh-*.rlib"))
+    libraries = list(Path(sys.argv[1]).glob("build/qmesh/*/out/libqmesh-*.rlib"))
     if not libraries:
         sys.exit(f"{sys.argv[1]} has no build of the runtime; run `cargo demo --version`")
     library = max(libraries, key=lambda path: path.stat().st_mtime)

@@ -208,13 +208,14 @@ class RunnerTest(unittest.TestCase):
 class CacheTest(unittest.TestCase):
     def test_the_builds_of_two_directories_are_never_mixed(self) -> None:
         root = Path(self.enterContext(tempfile.TemporaryDirectory()))
-        for directory, builds in (("first", ["tokio-macros-1", "tokio-2"]), ("second", ["tokio-macros-1", "tokio-3", "qmesh-4"])):
+        for directory, builds in (("first", ["tokio-macros/1", "tokio/2"]), ("second", ["tokio-macros/1", "tokio/3", "qmesh/4"])):
             for build in builds:
-                (root / directory / ".fingerprint" / build).mkdir(parents=True)
-                (root / directory / ".fingerprint" / build / directory).touch()
+                for part in ("fingerprint", "out"):
+                    (root / directory / "build" / build / part).mkdir(parents=True)
+                    (root / directory / "build" / build / part / directory).touch()
             subprocess.run(["python3", CI / "cache.py", root / directory, root / "cache"], check=True, capture_output=True)
-        cached = sorted(f"{file.parent.name} {file.name}" for file in root.glob("cache/.fingerprint/*/*"))
-        self.assertEqual(cached, ["tokio-3 second", "tokio-macros-1 second"])
+        cached = {str(file.relative_to(root / "cache/build")) for file in root.glob("cache/build/*/*/*/*")}
+        self.assertEqual(cached, {f"{build}/{part}/second" for build in ("tokio/3", "tokio-macros/1") for part in ("fingerprint", "out")})
 
 
 if __name__ == "__main__":

@@ -4,7 +4,7 @@
 #
 # BASE needs only glibc and /bin/sh. BINARY names the stage or image that contains /qmesh. If you supply your
 # own, nothing is compiled and RUST is not pulled.
-ARG RUST=rust:1.95.0-slim-trixie@sha256:e14e87345b4d5964ddcc3491d27ee046a0f23820f340c3c1e24da6880141f7c0
+ARG RUST=rust:1.100.0-slim-trixie@sha256:6f14b2b4b278ec0d50aa1d69541c304ce0f95e0f6268487aa9924af1c2e9aebe
 ARG BASE=debian:trixie-slim@sha256:d7e12182ce18b85b93007c1dedf31f2d29e01ccf3182cc4017c709b6259bc132
 ARG BINARY=build
 

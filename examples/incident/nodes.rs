@@ -41,7 +41,7 @@ impl Shop {
                 .advertise(Address::quic(cable.advertised))
                 .seeds(SeedSource::Addresses(seeds.clone()));
             seeds.push(Address::quic(cable.advertised));
-            cellar = Some(cable).filter(|_| name == "cellar").or(cellar);
+            cellar = (name == "cellar").then_some(cable).or(cellar);
             // `Counter`, `Shelves`, `Book` and `Till` implement the four services: see `shop.rs`.
             builders.push(match name {
                 "front" => builder.serve(OrdersServer::new(|| Counter)),
@@ -65,7 +65,7 @@ impl Shop {
     pub(crate) fn start_ordering(&mut self) {
         let orders = self.nodes[0].client::<OrdersClient>();
         self.customers.push(self.nodes[0].spawn(async move {
-            for item in 0.. {
+            for item in 0..=u64::MAX {
                 // Ignore failures and continue with the next order.
                 drop(orders.place(item).timeout(Duration::from_secs(2)).await);
                 sleep(Duration::from_millis(5)).await;
@@ -77,7 +77,7 @@ impl Shop {
     pub(crate) fn start_paying(&mut self) {
         let billing = self.nodes[0].client::<BillingClient>();
         self.customers.push(self.nodes[0].spawn(async move {
-            for item in 0.. {
+            for item in 0..=u64::MAX {
                 drop(billing.charge(item).timeout(Duration::from_secs(5)).await);
             }
         }));

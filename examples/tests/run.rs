@@ -16,10 +16,10 @@ const CONCURRENCY: usize = 3;
 /// The examples that run until they are stopped. The end-to-end tests run them.
 const SERVERS: [&str; 4] = ["web", "editor", "stock", "pantry"];
 
-/// Returns the directory of the built examples, which is next to the directory of this test binary.
+/// Returns the directory of the built examples. This test binary is in `build/PACKAGE/HASH/out`, next to it.
 fn examples_directory() -> Result<PathBuf> {
     let test = env::current_exe()?;
-    let folder = test.ancestors().nth(2).context("the test binary is not in `deps`")?;
+    let folder = test.ancestors().nth(5).context("the test binary is not in `build`")?;
     Ok(folder.join("examples"))
 }
 

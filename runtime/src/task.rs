@@ -155,7 +155,6 @@ pub(crate) fn or_never<F: Future>(future: Option<F>) -> impl Future<Output = F::
 }
 
 /// Runs CPU-intensive work without delaying other tasks. Once started, the work runs to completion.
-#[must_use]
 pub(crate) fn offload<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Offloaded<R> {
     let result = offload_erased(Box::new(move || Box::new(work())));
     Box::pin(async move { Some(*result.await?.downcast().expect("the work returns an `R`")) })
@@ -184,7 +183,6 @@ fn offload_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Offl
 /// Like [`offload`], but for a caller that may stop polling the returned future. With `offload`, such a
 /// future would keep its permit for the blocking pool, and could block all other work. Here, a separate task
 /// acquires the permit and runs the work. Resolves to `None` if the work panics.
-#[must_use]
 pub(crate) fn spawn_offloaded<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Offloaded<R> {
     let (to_owner, result) = oneshot::channel();
     let task = spawn(offload(work).map(|result| drop(to_owner.send(result))));

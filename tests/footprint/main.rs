@@ -23,7 +23,6 @@ fn is_isolated() -> bool {
 }
 
 /// Runs one test of this executable in a new process, whose heap no other test has used.
-#[expect(clippy::print_stdout, reason = "passes on the figures of the test")]
 async fn run_isolated(test: &str) -> Result<()> {
     let _machine = MACHINE.write().await;
     let mut command = Command::new(env::current_exe()?);

@@ -19,7 +19,6 @@ const CALLS: usize = 20_000;
 const FAILED_MAX: usize = 60;
 
 /// Puts node 0 into `condition`, calls from the node `caller_node`, and checks that few calls fail.
-#[expect(clippy::print_stdout, reason = "the figures of a test")]
 async fn few_calls_fail(condition: Condition, caller_node: usize, method: Method, calls: usize) {
     for callers in [1, 8, 64] {
         let cluster = Cluster::of_three().await;

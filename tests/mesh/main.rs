@@ -1,7 +1,5 @@
 //! Tests of whole meshes, most of them in memory and in virtual time.
 
-#![expect(clippy::unwrap_used, reason = "what cannot be unwrapped fails the test")]
-
 /// Makes two tests of each named async function: one on a single thread, and one on tokio's default runtime.
 macro_rules! on_both_runtimes {
     ($($test:ident),+ $(,)?) => {$(

@@ -1,7 +1,6 @@
 //! Tests with nodes in separate processes.
 
 #![cfg(unix)]
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
 mod child;
 mod kills;

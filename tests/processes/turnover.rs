@@ -154,7 +154,6 @@ async fn kills_over_unix_sockets_fail_no_idempotent_call() -> Result<()> {
     Box::pin(kill_repeatedly(Over::Unix, 3)).await
 }
 
-#[expect(clippy::print_stdout, reason = "the figures of a test")]
 async fn kill_repeatedly(over: Over, kills: u32) -> Result<()> {
     // Run two meshes at the same time. In one, the killed node restarts under the same name. In the other,
     // each new node has a new name.

@@ -14,6 +14,9 @@
 //! - [`spans`]: the spans that nodes recorded, as a tree
 //! - [`stranger`]: a peer with valid credentials that can send any bytes
 
+// This dependency only selects features.
+use qmesh_node_features as _;
+
 mod background;
 #[cfg(doctest)]
 mod manual;

@@ -92,7 +92,7 @@ impl Shapes for ShapesService {
         let (sender, receiver) = stream(4);
         let witness = self.0.clone();
         cx.spawn(async move {
-            for number in 0.. {
+            for number in 0..=u64::MAX {
                 sleep(Duration::from_millis(1)).await;
                 // Keep sending after a failure, which `witness` records.
                 witness.send(&sender, number).await;

@@ -159,7 +159,6 @@ impl Ends {
 
 /// Accepts a node's WebSocket upgrade.
 pub(crate) async fn accept(connection: impl ByteStream) -> io::Result<impl ByteStream> {
-    #[expect(clippy::result_large_err, reason = "the library names the type, and nothing is refused")]
     let confirm = |_request: &Request, mut response: Response| -> Result<Response, ErrorResponse> {
         response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WEBSOCKET_PROTOCOL));
         Ok(response)

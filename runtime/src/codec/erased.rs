@@ -104,6 +104,7 @@ fn finish<T, E>(result: Result<(), E>, value: Option<T>) -> Result<T, E> {
     }
 }
 
+#[expect(clippy::question_mark, reason = "`?` would instantiate two more functions for each type")]
 fn store<T>(result: Result<T, Error>, slot: &mut Option<T>) -> Result<(), Error> {
     match result {
         Ok(value) => *slot = Some(value),

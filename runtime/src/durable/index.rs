@@ -116,7 +116,7 @@ pub(super) fn complete(service: &Service, key: &str, record: &mut Record) -> Res
 
 pub(super) async fn backfill(service: &Service, table: &dyn Table) -> Infallible {
     if service.indexes.is_empty() {
-        return pending().await;
+        pending::<Infallible>().await;
     }
     loop {
         if let Err(error) = backfill_own_keys(service, table).await {

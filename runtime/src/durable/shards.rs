@@ -17,7 +17,7 @@ pub(super) async fn run_each<'a, F: Future<Output = Infallible>>(
     run: impl Fn(usize, &'a dyn Table) -> F,
 ) -> Infallible {
     if let [only] = shards {
-        return run(0, &**only).await;
+        run(0, &**only).await;
     }
     let mut loops = FuturesUnordered::new();
     loops.extend(shards.iter().enumerate().map(|(number, shard)| run(number, &**shard)));

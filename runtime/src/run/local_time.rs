@@ -24,7 +24,8 @@ pub fn time_of_day(unix_ms: u64) -> String {
 /// Formats a Unix time in milliseconds to the second. Includes the date unless it is today.
 pub fn second(unix_ms: u64) -> String {
     let zone = TimeZone::system();
-    let is_today = timestamp(unix_ms).to_zoned(zone.clone()).date() == Timestamp::now().to_zoned(zone).date();
+    let is_today = timestamp(unix_ms).to_zoned_datetime(zone.clone()).date()
+        == Timestamp::now().to_zoned_datetime(zone).date();
     format_local(unix_ms, if is_today { SECOND_OF_DAY } else { SECOND_OF_ANOTHER_DAY })
 }
 
@@ -45,7 +46,7 @@ fn timestamp(unix_ms: u64) -> Timestamp {
 }
 
 fn format(at: Timestamp, zone: TimeZone, pattern: &str) -> String {
-    let at = at.to_zoned(zone);
+    let at = at.to_zoned_datetime(zone);
     let offset = if at.offset().is_zero() { "Z".to_owned() } else { at.strftime("%:::z").to_string() };
     format!("{}{offset}", at.strftime(pattern))
 }

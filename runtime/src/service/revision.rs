@@ -72,7 +72,7 @@ impl Revision {
     #[inline(never)]
     fn advance(&self) {
         let next = |number: u64| (number & SEEN != 0).then(|| number.wrapping_add(1));
-        if self.number.fetch_update(SeqCst, SeqCst, next).is_ok() {
+        if self.number.try_update(SeqCst, SeqCst, next).is_ok() {
             self.advanced.notify_waiters();
         }
     }

@@ -42,7 +42,7 @@ impl RateLimit {
     /// If an event may pass now, returns the number of events suppressed before it.
     pub fn pass(&self, now: Instant) -> Option<u64> {
         let now = nanos(now.saturating_duration_since(self.created_at));
-        let taken = self.due.fetch_update(AcqRel, Relaxed, |due| {
+        let taken = self.due.try_update(AcqRel, Relaxed, |due| {
             (due <= now.saturating_add(self.burst_nanos)).then(|| due.max(now) + self.every)
         });
         if taken.is_err() {
@@ -54,7 +54,7 @@ impl RateLimit {
 
     /// Undoes one [`pass`](Self::pass).
     pub(crate) fn refund(&self) {
-        let _before = self.due.fetch_update(AcqRel, Relaxed, |due| due.checked_sub(self.every));
+        let _before = self.due.try_update(AcqRel, Relaxed, |due| due.checked_sub(self.every));
     }
 
     /// The time until the next event may pass.

@@ -71,7 +71,7 @@ impl StreamPace {
     /// Records that calls or replies have arrived.
     #[inline]
     pub(crate) fn record_call_arrival(&self) {
-        if self.excused_calls.fetch_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_err() {
+        if self.excused_calls.try_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_err() {
             self.call_arrivals.fetch_add(1, Relaxed);
         }
     }
@@ -80,7 +80,7 @@ impl StreamPace {
     /// arrival, so the next arrival is left out in its place.
     pub(crate) fn record_attachment(&self) {
         let more = |calls| (calls < EXCUSED_CALLS_MAX).then_some(calls + 1);
-        let _at_maximum = self.excused_calls.fetch_update(Relaxed, Relaxed, more);
+        let _at_maximum = self.excused_calls.try_update(Relaxed, Relaxed, more);
     }
 
     /// Handles the peer's pong.

@@ -139,6 +139,7 @@ fn a_contract_may_be_declared_in_a_function() {
     #[derive(Debug)]
     struct Adder;
     impl Inner for Adder {
+        #[expect(clippy::unused_async_trait_impl, reason = "this is the user's code, not generated code")]
         async fn add(&self, left: u32, right: u32) -> u32 {
             left + right
         }

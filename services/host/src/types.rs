@@ -166,7 +166,7 @@ fn members(value: Bytes) -> BTreeMap<String, Bytes> {
     }
     let entries = Elements::of_map(value).and_then(Elements::rest).unwrap_or_default();
     let step = |key| decode::<Value>(key).map_or_else(|_| format!("[{key:?}]"), |key| format!("[{key}]"));
-    entries.chunks_exact(2).map(|entry| (step(&entry[0]), entry[1].clone())).collect()
+    entries.as_chunks().0.iter().map(|[key, value]| (step(key), value.clone())).collect()
 }
 
 #[cfg(test)]

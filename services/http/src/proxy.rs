@@ -170,13 +170,11 @@ impl Proxy {
     }
 
     /// Serves a TCP connection that another listener has accepted, until it ends or is upgraded.
-    #[must_use]
     pub fn serve_tcp(&self, stream: TcpStream) -> BoxFuture<'static, ()> {
         self.serve_tcp_after(Bytes::new(), stream)
     }
 
     /// Like [`serve_tcp`](Self::serve_tcp), if the listener has already `received` the start of the first request.
-    #[must_use]
     pub fn serve_tcp_after(&self, received: Bytes, stream: TcpStream) -> BoxFuture<'static, ()> {
         // Socket options fail only if the connection is already gone.
         let _gone = stream.set_nodelay(true);

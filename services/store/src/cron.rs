@@ -7,7 +7,7 @@ use croner::{
     parser::{CronParser, FixedTimeRule},
 };
 use jiff::{
-    SignedDuration, Timestamp, Zoned,
+    SignedDuration, Timestamp, ZonedDateTime,
     civil::DateTime,
     tz::{AmbiguousOffset, TimeZone},
 };
@@ -40,7 +40,7 @@ pub struct InvalidCron(String);
 
 /// Adapts this version of jiff to croner.
 #[derive(Clone)]
-struct Time(Zoned);
+struct Time(ZonedDateTime);
 
 impl Cron {
     /// Parses an expression of five fields, six with seconds first, or seven with years last, and the IANA name of
@@ -76,8 +76,9 @@ impl Schedule for Cron {
 
     fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
         let second = Timestamp::from_second(Timestamp::try_from(time).ok()?.as_second()).ok()?;
-        let next = self.expression.find_next_occurrence(&Time(second.to_zoned(self.zone.clone())), false);
-        Some(next.ok()?.0.timestamp().into())
+        let next =
+            self.expression.find_next_occurrence(&Time(second.to_zoned_datetime(self.zone.clone())), false);
+        next.ok()?.0.timestamp().try_into().ok()
     }
 }
 
@@ -102,7 +103,7 @@ impl CronDateTime for Time {
         let year = i16::try_from(civil.year()).unwrap_or(i16::MAX);
         let invalid = |_out_of_range| CronError::InvalidDate;
         let local = DateTime::new(year, month, day, hour, minute, second, 0).map_err(invalid)?;
-        let local = self.0.time_zone().to_ambiguous_zoned(local);
+        let local = self.0.time_zone().to_ambiguous_zoned_datetime(local);
         let (offset, earlier) = (local.offset(), Self(local.clone().earlier().map_err(invalid)?));
         Ok(match offset {
             AmbiguousOffset::Unambiguous { .. } => Resolution::Single(earlier),
@@ -130,8 +131,8 @@ mod tests {
     fn runs(expression: &str, from: &str, count: usize) -> Vec<String> {
         let cron = Cron::new(expression, "Europe/Berlin").unwrap();
         let next = |time: &SystemTime| cron.next_after(*time + std::time::Duration::from_millis(1));
-        let times =
-            std::iter::successors(Some(from.parse::<Timestamp>().unwrap().into()), next).skip(1).take(count);
+        let from = SystemTime::try_from(from.parse::<Timestamp>().unwrap()).unwrap();
+        let times = std::iter::successors(Some(from), next).skip(1).take(count);
         times.map(|time| Timestamp::try_from(time).unwrap().strftime("%d %H:%M").to_string()).collect()
     }
 

@@ -104,7 +104,8 @@ impl Disk {
             survived.resize(state.cached.len().max(survived.len()), 0);
         }
         let survival_rate = [0.0, 0.5, 0.95][rng.random_range(0..3)];
-        for (old, new) in survived.chunks_exact_mut(512).zip(state.cached.chunks_exact(512)) {
+        for (old, new) in survived.as_chunks_mut::<512>().0.iter_mut().zip(state.cached.as_chunks::<512>().0)
+        {
             if old != new && rng.random_bool(survival_rate) {
                 old.copy_from_slice(new);
             }

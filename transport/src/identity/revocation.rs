@@ -222,7 +222,7 @@ fn parse_owner(line: &str) -> Option<RevokedOwner> {
     let (role, owner, number) = (words.next()?, words.next()?, words.next()?);
     let role = [Role::Node, Role::Client].into_iter().find(|known| known.to_string() == role)?;
     let is_complete = words.next().is_none() && name::is_name(owner);
-    Some(RevokedOwner { role, name: owner.to_owned(), number: number.parse().ok()? }).filter(|_| is_complete)
+    is_complete.then_some(RevokedOwner { role, name: owner.to_owned(), number: number.parse().ok()? })
 }
 
 impl fmt::Debug for RevocationList {

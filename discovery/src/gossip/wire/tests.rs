@@ -73,7 +73,7 @@ fn encoded_messages_decode_the_same_here_and_in_chitchat() {
         let bytes = message.encode();
         assert_eq!(
             Message::decode(&bytes).as_ref().ok(),
-            Some(&message).filter(|_| bytes.len() <= MESSAGE_BYTES_MAX)
+            (bytes.len() <= MESSAGE_BYTES_MAX).then_some(&message)
         );
         let chitchat_message = ChitchatMessage::deserialize(&mut &bytes[..]).unwrap();
         let debug_output = format!("{chitchat_message:?}");

@@ -23,8 +23,10 @@ impl Expansion<'_> {
         let serialise = self.serialise(method);
         // `proof` generates a compile-time check, which is empty for a type that is known to be sendable.
         let all_known_sendable = method.values().all(|parameter| self.proof(&parameter.ty).is_empty());
-        let deserialise = (!all_known_sendable).then(|| self.deserialise(method));
-        let derived = all_known_sendable.then(|| {
+        // Without fields, serde derives an empty enum, and only an enclosing item can allow clippy's lint.
+        let is_derived = all_known_sendable && method.values().next().is_some();
+        let deserialise = (!is_derived).then(|| self.deserialise(method));
+        let derived = is_derived.then(|| {
             let serde = self.serde_path();
             generate! {
                 #[derive(#private::serde::Deserialize)]
@@ -62,6 +64,7 @@ impl Expansion<'_> {
         let Self { private, .. } = self;
         let (ident, serde) = (&method.arguments, self.serde_path());
         let (text, fields) = (ident.to_string(), format_ident!("{ident}Fields"));
+        let expected = format!("struct {text}");
         let names: Vec<_> = method.values().map(|parameter| hygienic(&parameter.ident)).collect();
         let holders: Vec<_> = (0..names.len()).map(|number| format_ident!("{ident}Field{number}")).collect();
         let declared = method.values().zip(&holders).map(|(Parameter { ty, .. }, holder)| {
@@ -85,12 +88,13 @@ impl Expansion<'_> {
         });
         generate! {
             #[automatically_derived]
+            #[allow(clippy::empty_enums, unused_variables, reason = "a method may have no arguments")]
             impl<'de> #private::serde::Deserialize<'de> for #ident {
                 fn deserialize<__D: #private::serde::Deserializer<'de>>(
                     deserializer: __D,
                 ) -> ::core::result::Result<Self, __D::Error> {
                     #[derive(#private::serde::Deserialize)]
-                    #[serde(crate = #serde, rename = #text, deny_unknown_fields)]
+                    #[serde(crate = #serde, rename = #text, expecting = #expected, deny_unknown_fields)]
                     struct #fields {
                         #(#names: #holders,)*
                     }

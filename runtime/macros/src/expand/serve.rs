@@ -27,6 +27,7 @@ impl Expansion<'_> {
             impl<#implementation: #service> #private::Serve<#implementation> for #contract_type {
                 type State = #state;
 
+                #[allow(clippy::unused_async_trait_impl, reason = "a contract may have no `&self` method")]
                 async fn shared(service: &#state, cx: &#private::Context, call: #call) {
                     match call {
                         #(#shared)*

@@ -67,7 +67,7 @@ pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>)
 /// Retries hole punching for as long as the session is relayed.
 pub(super) async fn while_relayed(node: &NodeInner, peer: &Peer, link: &Link) -> Infallible {
     if link.rank().path != PathKind::Relay {
-        return pending().await;
+        pending::<Infallible>().await;
     }
     loop {
         start_attempt(node, peer);

@@ -50,7 +50,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
     let mut rounds_alone = 0;
     // Nodes that start together must not all dial the first addresses of a long list.
     let offset = usize::from(u16::from_be_bytes([node.id().as_bytes()[0], node.id().as_bytes()[1]]));
-    for round in 0.. {
+    for round in 0..=usize::MAX {
         let mut contacted = BTreeSet::new();
         // Resolve all sources concurrently, so that a slow one, such as an unresponsive name server, does not
         // delay the rest.

@@ -28,7 +28,7 @@ struct Warning {
 
 /// Applies changes of the identity's files, if it has any.
 pub(super) async fn follow(node: &NodeInner, identity: &Identity) -> Infallible {
-    let Some(paths) = identity.files() else { return pending().await };
+    let Some(paths) = identity.files() else { pending().await };
     let [certificate, key, authority] = paths.map(|path| path.display().to_string());
     let what = format!("its certificate files ({certificate}, {key}, {authority})");
     let last_error = Arc::new(Mutex::new(None::<String>));

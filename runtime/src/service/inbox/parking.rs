@@ -92,7 +92,7 @@ impl OccupiedSlot {
         }
         sleep(PARK_AFTER).await;
         let add_one = |parked: usize| (parked < max).then_some(parked + 1);
-        self.is_parked = limits.parked.fetch_update(Relaxed, Relaxed, add_one).is_ok();
+        self.is_parked = limits.parked.try_update(Relaxed, Relaxed, add_one).is_ok();
         if self.is_parked {
             inbox.release(1);
         } else {

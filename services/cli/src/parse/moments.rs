@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jiff::{Timestamp, Zoned, civil};
+use jiff::{Timestamp, ZonedDateTime, civil};
 
 use crate::parse::durations::parse_seconds;
 
@@ -14,14 +14,14 @@ const DAY: Duration = Duration::from_hours(24);
 /// # Errors
 /// The input is invalid. The message lists the accepted formats.
 pub(crate) fn parse_moment(text: &str) -> Result<Timestamp, String> {
-    let now = Zoned::now();
+    let now = ZonedDateTime::now();
     parse_past(text, &now).ok_or_else(|| {
         "write how long ago, a time, or a date and time, for example 10m, 14:30 or '2026-01-31 14:30'"
             .to_owned()
     })
 }
 
-fn parse_past(text: &str, now: &Zoned) -> Option<Timestamp> {
+fn parse_past(text: &str, now: &ZonedDateTime) -> Option<Timestamp> {
     let text = text.trim();
     // Try a duration only without a colon, since `14:30` is a time of day.
     if !text.contains(':')
@@ -40,7 +40,7 @@ fn parse_past(text: &str, now: &Zoned) -> Option<Timestamp> {
         }
         return Some(last);
     }
-    let local = |time: civil::DateTime| time.to_zoned(now.time_zone().clone()).ok();
+    let local = |time: civil::DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok();
     // Try a date and time before a bare time, since the parser for times also accepts a date and time.
     if let Ok(time) = text.parse() {
         return local(time).map(|time| time.timestamp());
@@ -59,7 +59,7 @@ mod tests {
 
     #[test]
     fn common_time_spellings_are_accepted() {
-        let now: Zoned = "2026-03-02T14:30:00+01:00[+01:00]".parse().unwrap();
+        let now: ZonedDateTime = "2026-03-02T14:30:00+01:00[+01:00]".parse().unwrap();
         for (text, moment) in [
             ("10m", "2026-03-02T13:20:00Z"),
             ("14:00", "2026-03-02T13:00:00Z"),
@@ -74,7 +74,7 @@ mod tests {
             assert_eq!(parse_past(text, &now).unwrap().to_string(), moment, "{text}");
         }
         assert!(parse_past("yesterday", &now).is_none());
-        let west: Zoned = "2026-03-02T20:00:00-08:00[-08:00]".parse().unwrap();
+        let west: ZonedDateTime = "2026-03-02T20:00:00-08:00[-08:00]".parse().unwrap();
         assert_eq!(parse_past("03:50:00Z", &west).unwrap().to_string(), "2026-03-03T03:50:00Z");
         assert_eq!(parse_past("04:10:00Z", &west).unwrap().to_string(), "2026-03-02T04:10:00Z");
     }

@@ -102,7 +102,7 @@ async fn back_up_under_load_and_restore(old_store: &str, new_store: &str) {
         account(&nodes[0], number).deposit(OPENING.cents).await.unwrap();
     }
     let load = join_all((0..ACCOUNTS).map(async |from| {
-        for order in 0.. {
+        for order in 0..=u64::MAX {
             let (to, cents) = transfer(from, order);
             teller(&nodes[0], from)
                 .order(from.to_string(), to.to_string(), cents)

@@ -56,7 +56,7 @@ fn payload(id: &str) -> String {
 }
 
 async fn send_forever(mail: Mailboxes, sender: char, ledger: Arc<Mutex<Ledger>>) {
-    for number in 0.. {
+    for number in 0..=u64::MAX {
         let id = format!("{sender}{number}");
         match mail.send(Message::to("bob", payload(&id)).id(&id)).await {
             Ok(_) => drop(ledger.lock().unwrap().synced.insert(id)),

@@ -1,18 +1,20 @@
 //! Terminal output at 80 columns, at narrower widths, and at an unknown size.
 
+use std::num::NonZero;
+
 use crate::host::{Host, names};
 
 /// Enough lines for all that a test prints.
-const ROWS: u16 = 200;
+const ROWS: NonZero<u16> = NonZero::new(200).unwrap();
 
 /// Runs a line of shell on a terminal, and returns what the terminal shows. With 0 `columns`, the
 /// terminal does not report its size.
 async fn screen(host: &Host, columns: u16, line: &str) -> Vec<String> {
     let written = host.on_a_terminal(&format!("stty rows {ROWS} cols {columns}; {line}")).await;
-    let columns = if columns == 0 { 500 } else { columns };
+    let columns = NonZero::new(if columns == 0 { 500 } else { columns }).unwrap();
     let mut terminal = vt100::Parser::new(ROWS, columns, 0);
     terminal.process(&written);
-    terminal.screen().rows(0, columns).map(|line| line.trim_end().to_owned()).collect()
+    terminal.screen().rows(0, columns.get()).map(|line| line.trim_end().to_owned()).collect()
 }
 
 #[tokio::test]

@@ -77,7 +77,8 @@ impl Usage {
     /// Reserves `amount`, unless usage would exceed `limit`.
     pub(crate) fn reserve(&self, amount: usize, limit: usize) -> Option<Reservation> {
         let used = self.0.fetch_add(amount, Relaxed) + amount;
-        Some(Reservation { usage: Arc::clone(&self.0), amount }).filter(|_| used <= limit)
+        let reservation = Reservation { usage: Arc::clone(&self.0), amount };
+        (used <= limit).then_some(reservation)
     }
 
     pub(crate) fn current(&self) -> usize {

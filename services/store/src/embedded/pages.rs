@@ -70,7 +70,7 @@ impl PageSums {
     }
 
     fn check(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let mut pages = self.0.iter().skip(index(offset)).zip(data.chunks_exact(PAGE_BYTES));
+        let mut pages = self.0.iter().skip(index(offset)).zip(data.as_chunks::<PAGE_BYTES>().0);
         if pages.all(|(known, page)| *known == 0 || *known == sum(page)) {
             return Ok(());
         }

@@ -100,7 +100,7 @@ pub(super) fn advice(
             Some("sslmode=verify-full needs the host name in the certificate's subjectAltName")
         }
         CertificateError::Other(_)
-            if decode(presented.get()?).ok()?.tbs_certificate.version != Version::V3 =>
+            if decode(presented.get()?).ok()?.tbs_certificate().version() != Version::V3 =>
         {
             Some("issue the server's certificate again with a subjectAltName, which makes it X.509 version 3")
         }
@@ -248,7 +248,7 @@ impl ServerCertVerifier for Verifier {
             return Ok(ServerCertVerified::assertion());
         };
         if certificates.iter().any(|trusted| trusted[..] == certificate[..]) {
-            let validity = decode(certificate)?.tbs_certificate.validity;
+            let validity = *decode(certificate)?.tbs_certificate().validity();
             if now.as_secs() < validity.not_before.to_unix_duration().as_secs() {
                 return Err(CertificateError::NotValidYet.into());
             }
@@ -289,7 +289,7 @@ impl ServerCertVerifier for Verifier {
         let key = match ParsedCertificate::try_from(certificate) {
             Ok(parsed) => parsed.subject_public_key_info(),
             Err(why) => {
-                decode(certificate)?.tbs_certificate.subject_public_key_info.to_der().or(Err(why))?.into()
+                decode(certificate)?.tbs_certificate().subject_public_key_info().to_der().or(Err(why))?.into()
             }
         };
         crypto::verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms)

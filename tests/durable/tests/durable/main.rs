@@ -1,7 +1,6 @@
 //! Durable entities: their features, and their histories under faults.
 
 #![cfg(unix)]
-#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 #![expect(clippy::disallowed_methods, reason = "the test's runtime owns its tasks")]
 
 mod admin;

@@ -52,7 +52,6 @@ impl Ledger for Totals {
 }
 
 /// Answers each line `CALLERS SECONDS KEYS` with a line `CALLS SECONDS P50_SECONDS`.
-#[expect(clippy::print_stdout, reason = "speed.py reads the results")]
 pub(crate) async fn generate_load(client: LedgerClient) -> ProgramResult {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {

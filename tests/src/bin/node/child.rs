@@ -14,7 +14,6 @@ pub(crate) async fn main() -> Result<()> {
     let data_dir = env::args().nth(1).context("expected a data directory")?;
     let credentials = Identity::dev(data_dir)?.credentials("child")?;
     let endpoint = StdioEndpoint::of_parent(credentials, StreamConfig::default())?;
-    #[expect(clippy::print_stdout, reason = "checks that printing does not corrupt the session")]
     {
         println!("this goes to standard error");
     }

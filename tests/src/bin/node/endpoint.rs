@@ -89,7 +89,6 @@ async fn call(shapes: ShapesClient, shape: &str) -> Result<()> {
     bail!("the call of `{shape}` ended unexpectedly")
 }
 
-#[expect(clippy::print_stdout, reason = "the test waits for this line")]
 fn announce() {
     println!("ready");
 }

@@ -35,7 +35,6 @@ enum Ends {
     Never,
 }
 
-#[expect(clippy::print_stdout, reason = "the test reads these lines")]
 pub(crate) fn main() -> ExitCode {
     qmesh::run_with(async |program| {
         let gateway: GatewaySettings = program.settings("gateway")?;

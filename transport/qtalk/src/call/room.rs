@@ -75,7 +75,7 @@ impl Room {
         let add = |held: usize| held.checked_add(bytes).filter(|sum| sum <= limit);
         let is_granted = match delegate {
             Some(resize) => resize(from, to).then(|| held.fetch_add(bytes, Relaxed)).is_some(),
-            None => held.fetch_update(Relaxed, Relaxed, add).is_ok(),
+            None => held.try_update(Relaxed, Relaxed, add).is_ok(),
         };
         if is_granted { Ok(()) } else { Err(FrameError::NoRoom { limit: *limit }) }
     }

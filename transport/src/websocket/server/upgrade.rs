@@ -26,7 +26,6 @@ impl WebSocket {
         message_bytes_max: usize,
         check: impl FnOnce(&Request<()>) -> Result<(), String> + Unpin,
     ) -> io::Result<Self> {
-        #[expect(clippy::result_large_err, reason = "the library names the type")]
         let respond = |request: &Request<()>, response: Response| {
             check(request).map(|()| response).map_err(|why| {
                 let mut refusal = ErrorResponse::new(Some(why));

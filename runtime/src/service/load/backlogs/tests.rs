@@ -247,8 +247,7 @@ fn consumers_that_poll_in_turn_are_not_rejected_when_jobs_become_rare() {
                 polls.push_back(backlogs.start(class, 1, TIMEOUT, now));
             }
             let has_job = tick < 750 || (tick < 1250 && tick % 20 == 0);
-            if polls.front().is_some_and(|poll| has_job || now - poll.at >= longest_poll) {
-                let poll = polls.pop_front().unwrap();
+            if let Some(poll) = polls.pop_front_if(|poll| has_job || now - poll.at >= longest_poll) {
                 backlogs.end(poll, (now - poll.at < TIMEOUT * 11 / 12).then_some(now));
                 next_polls.push(Reverse(if has_job { now + TIMEOUT / 10 } else { now }));
             }

@@ -31,7 +31,6 @@ fn main() -> anyhow::Result<std::process::ExitCode> {
 }
 
 #[cfg(has_protos)]
-#[expect(clippy::print_stdout, reason = "the test reads the address")]
 #[tokio::main(flavor = "current_thread")]
 async fn serve_behind_gateway() -> anyhow::Result<()> {
     use qmesh::{Authority, Identity, MemoryNetwork, Node};

@@ -3,8 +3,6 @@
 //! `durable-bench rates WORKERD POSTGRES_URL` compares call rates. `durable-bench size COUNT [POSTGRES_URL]`
 //! compares the start of `durable-node` on an empty store with one on `COUNT` entities and reminders.
 
-#![expect(clippy::print_stdout, reason = "prints its results")]
-
 mod http;
 mod load;
 mod rates;
