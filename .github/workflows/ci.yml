@@ -23,7 +23,7 @@ jobs:
     timeout-minutes: 120
     # The steps install Debian packages, create network namespaces and run their own Docker daemon.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --shm-size 1g
     steps:
       - uses: actions/checkout@v5
@@ -33,7 +33,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-deny@0.19.0

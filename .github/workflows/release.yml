@@ -30,7 +30,7 @@ jobs:
       run:
         shell: bash
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
       # The Windows runner has no NASM.
       AWS_LC_SYS_PREBUILT_NASM: "1"
     steps:
@@ -42,7 +42,7 @@ jobs:
           python-version: "3.11"
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
+          node-version: 26
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
       - name: Build the binary for Linux
         if: matrix.libc

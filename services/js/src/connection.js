@@ -13,7 +13,7 @@ import { Session } from "./session.js";
  * @property {string | URL} [address] The gateway, such as `https://api.example.com`. The default is the page's origin.
  * @property {string | (() => string | undefined | Promise<string | undefined>)} [token] A bearer token, or a function
  * that is called to get one for each connection attempt.
- * @property {new (url: string, protocol: string) => unknown} [WebSocket] For Node.js 20, which has none by default.
+ * @property {new (url: string, protocol: string) => unknown} [WebSocket] Replaces the global `WebSocket`.
  */
 
 /** Timeout for the handshake, and for the response to a ping. */
@@ -86,7 +86,7 @@ export class Connection extends EventTarget {
   constructor({ address, token, WebSocket = globalThis.WebSocket } = {}) {
     super();
     this.#url = socketUrl(address, token !== undefined);
-    if (!WebSocket) throw new TypeError("there is no WebSocket: use Node.js 22, or pass { WebSocket } from the package ws");
+    if (!WebSocket) throw new TypeError("there is no WebSocket: use Node.js 26, or pass { WebSocket } from the package ws");
     this.#token = token;
     this.#WebSocket = WebSocket;
     const { signal } = this.#listening;

@@ -12,7 +12,7 @@ export type ConnectionOptions = {
      */
     token?: string | (() => string | undefined | Promise<string | undefined>);
     /**
-     * For Node.js 20, which has none by default.
+     * Replaces the global `WebSocket`.
      */
     WebSocket?: new (url: string, protocol: string) => unknown;
 };

@@ -35,19 +35,19 @@ export class Connection {
   constructor(address: Address, linger: number, listener: Listener) {
     let isWelcome = false;
     let fault = new Error("the node closed the connection");
-    let settle: (result: Error | undefined | Promise<never>) => void;
-    this.opened = new Promise((resolve) => (settle = resolve));
+    const { promise, resolve, reject } = Promise.withResolvers<Error | undefined>();
+    this.opened = promise;
 
     this.#reader = new Reader((frame) => {
       if (isWelcome) return listener.receive(frame);
-      if (frame[0] === FAILURE) return settle(Promise.reject(new Error(`the node refused this worker: ${frame[5]}`)));
+      if (frame[0] === FAILURE) return reject(new Error(`the node refused this worker: ${frame[5]}`));
       if (frame[0] !== WELCOME) throw new Error("the first frame is no WELCOME");
       isWelcome = true;
       this.#reader.frameBytesMax = Number(frame[1].frame_bytes_max);
       this.#takesLogs = frame[1].logs === true;
       this.features = frame[1].features ?? [];
       listener.welcome(this);
-      settle(undefined);
+      resolve(undefined);
     });
 
     const buffer = Buffer.allocUnsafe(READ_BYTES);
@@ -57,7 +57,7 @@ export class Connection {
       ? connect({ path: address.unix, onread })
       : connect({ host: hostname, port: Number(port), noDelay: true, onread });
     this.#socket.on("error", (error) => (fault = error));
-    this.#socket.on("close", () => (isWelcome ? listener.closed() : settle(fault)));
+    this.#socket.on("close", () => (isWelcome ? listener.closed() : resolve(fault)));
     const hello = { version: VERSION, token: address.token, language: "javascript", pid: process.pid, linger_ms: linger };
     this.send([HELLO, hello]);
   }

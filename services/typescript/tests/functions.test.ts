@@ -8,7 +8,7 @@ import { setImmediate as immediate } from "node:timers/promises";
 import { client, context, contract, hasErrorData, PermanentError, serve, StatusError, workflow } from "@qmesh/node";
 import type { Attempt, Flow, OperationError } from "@qmesh/node";
 import { bytes } from "@qmesh/node/zod";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { z } from "zod";
 
 import { ERROR, FAILURE, REPLY } from "../dist/protocol.js";

@@ -5,7 +5,7 @@ import { after, mock, test } from "node:test";
 
 import { configure, leave } from "@qmesh/node";
 import { bytes } from "@qmesh/node/zod";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { z } from "zod";
 
 import { cell, GROWING } from "./cell.js";

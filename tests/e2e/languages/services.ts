@@ -4,9 +4,11 @@ import { Buffer } from "node:buffer";
 import { EventEmitter, on } from "node:events";
 import process from "node:process";
 
+import { context as contexts, trace } from "@opentelemetry/api";
+import { AsyncLocalStorageContextManager } from "@opentelemetry/context-async-hooks";
 import { OTLPTraceExporter } from "@opentelemetry/exporter-trace-otlp-grpc";
 import { resourceFromAttributes } from "@opentelemetry/resources";
-import { NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
+import { SimpleSpanProcessor, TracerProvider } from "@opentelemetry/sdk-trace";
 import { client, type Code, configure, context, contract, serve, ServiceError, StatusError, subscribe } from "@qmesh/node";
 import { bytes } from "@qmesh/node/zod";
 import { z } from "zod";
@@ -104,7 +106,9 @@ function spell(sample: Sample): string[] {
 
 if (process.env.OTEL_EXPORTER_OTLP_ENDPOINT) {
   const resource = resourceFromAttributes({ "service.name": "node-sdk" });
-  new NodeTracerProvider({ resource, spanProcessors: [new SimpleSpanProcessor(new OTLPTraceExporter())] }).register();
+  const spanProcessors = [new SimpleSpanProcessor({ exporter: new OTLPTraceExporter() })];
+  contexts.setGlobalContextManager(new AsyncLocalStorageContextManager());
+  trace.setGlobalTracerProvider(new TracerProvider({ resource, spanProcessors }));
 }
 configure({ name: "node" });
 

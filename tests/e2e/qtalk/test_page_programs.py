@@ -63,7 +63,7 @@ def echo_programs(folder: Path, tcp: str, ws: str) -> list[list[str]]:
     port = tcp.removeprefix("tcp://")
     return [
         [f"{folder}/echo", "-node", port],
-        ["node", "--experimental-websocket", f"{EXAMPLES}/javascript/echo.mjs", ws],
+        ["node", f"{EXAMPLES}/javascript/echo.mjs", ws],
         [sys.executable, "-B", "-S", f"{EXAMPLES}/python/echo.py", tcp],
     ]
 

@@ -1,6 +1,6 @@
 // Tests the JavaScript client in Node.js against the `gateway` example, through a proxy that drops connections.
 //
-//     node --experimental-websocket tests/e2e/gateway/js/gateway.test.mjs target/debug
+//     node tests/e2e/gateway/js/gateway.test.mjs target/debug
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";

@@ -1,6 +1,6 @@
 // Maps and presence through a gateway: an authorizer in gRPC, GraphQL, HTTP statuses, and odd values.
 //
-//     node --experimental-websocket tests/e2e/gateway/js/maps.test.mjs target/debug
+//     node tests/e2e/gateway/js/maps.test.mjs target/debug
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";

@@ -1,6 +1,6 @@
 // Benchmarks maps beside NATS KV, and documents beside the Yjs reference server. `tests/long replicas` runs it.
 //
-//     node --experimental-websocket tests/e2e/gateway/js/replicas.bench.mjs target/release NATS_SERVER YJS_SERVER
+//     node tests/e2e/gateway/js/replicas.bench.mjs target/release NATS_SERVER YJS_SERVER
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";

@@ -1,6 +1,6 @@
 // Maps, presence and documents with real clients: @qmesh/client, y-websocket, and NATS KV as the model of maps.
 //
-//     node --experimental-websocket tests/e2e/gateway/js/replicas.test.mjs target/debug [SEEDS]
+//     node tests/e2e/gateway/js/replicas.test.mjs target/debug [SEEDS]
 
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
