@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use rcgen::{CertificateParams, CertifiedKey, KeyPair};
 use rustls::sign::SingleCertAndKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpStream;
@@ -64,7 +65,7 @@ impl PortCertificate {
     /// A file cannot be read or written, or the certificate and key do not match.
     pub fn self_signed(certificate: &Path, key: &Path) -> io::Result<Self> {
         if !certificate.try_exists()? {
-            let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
+            let generated = generate().map_err(invalid)?;
             files::write(&follow_links(key)?, generated.signing_key.serialize_der(), Access::DirectoryOwner)?;
             files::write(&follow_links(certificate)?, generated.cert.der(), Access::Default)?;
         }
@@ -77,7 +78,7 @@ impl PortCertificate {
     /// # Errors
     /// The OS provides no random numbers.
     pub fn throwaway() -> io::Result<Self> {
-        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
+        let generated = generate().map_err(invalid)?;
         let key = PrivateKeyDer::try_from(generated.signing_key.serialize_der()).map_err(invalid)?;
         Self::new(vec![generated.cert.der().clone()], key)
     }
@@ -102,6 +103,15 @@ impl PortCertificate {
     fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> io::Result<Self> {
         Ok(Self(Arc::new(ServerCertificate::new(chain, key)?)))
     }
+}
+
+/// Generates a key, and a self-signed certificate for `localhost`.
+fn generate() -> Result<CertifiedKey<KeyPair>, rcgen::Error> {
+    let signing_key = KeyPair::generate()?;
+    let mut params = CertificateParams::new(["localhost".to_owned()])?;
+    // Strict verifiers, such as aioquic's, require this extension even in a self-signed certificate.
+    params.use_authority_key_identifier_extension = true;
+    Ok(CertifiedKey { cert: params.self_signed(&signing_key)?, signing_key })
 }
 
 /// Returns the mesh member that a completed handshake authenticated, if any. `verdict` is the result of that
