@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-# About 3 % above the count with Rust 1.95 on x86-64 Linux.
+# The count is 115,700 with Rust 1.100 on x86-64 Linux.
 FUNCTIONS_MAX = 116_000
 LISTED_MAX = 30
 

@@ -225,7 +225,7 @@ def quic_streams(port: int, protocol: str, data: bytes, clients: int, streams: i
             if gap:
                 quic._streams[writer.get_extra_info("stream_id")].sender._pending.subtract(0, 1)
         # aioquic has no public way to wait until a stream's data is sent.
-        while quic._close_event is None and not all(stream.sender.buffer_is_empty for stream in quic._streams.values()):
+        while quic.closing_event is None and not all(stream.sender.buffer_is_empty for stream in quic._streams.values()):
             await asyncio.sleep(0.05)
 
     with asyncio.Runner() as runner, contextlib.ExitStack() as held:

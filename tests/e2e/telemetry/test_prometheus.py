@@ -43,6 +43,7 @@ def load(mesh: Mesh) -> list[tuple[float, float]]:
 def rate_is_right(base: str, count: str, calls: list[tuple[float, float]], end: float) -> str:
     """Compares the rate at the end of the load with the calls that finished between the first and last scrape in its window."""
     rate = number(base, f"sum(rate({count}[{WINDOW}s]))", time=end)
+    assert rate is not None, "Prometheus has no rate"
     (series,) = query(base, f"{count}[{WINDOW}s]", time=end)
     first, last = series["values"][0][0], series["values"][-1][0]
     # A scrape reflects some instant between its start and its timeout.
