@@ -115,7 +115,7 @@ impl Client for Caller {
     async fn send_all(&mut self, service: usize, mut flow: Flow) -> Result<()> {
         let actor = self.actors.get(service).context("no such service")?;
         let mut pending_ack = None;
-        for number in 1.. {
+        for number in 1..=u64::MAX {
             let Some(message) = flow.next() else { break };
             actor.send_message(Message::Tell(message.to_vec())).ok().context("the actor has stopped")?;
             if number % MESSAGES_PER_ACK == 0 {

@@ -132,7 +132,7 @@ impl Client for Caller {
     }
 
     async fn send_all(&mut self, _: usize, mut flow: Flow) -> Result<()> {
-        for number in 1.. {
+        for number in 1..=u64::MAX {
             let Some(message) = flow.next() else { break };
             let message = *message.first_chunk().context("the message is shorter than 64 bytes")?;
             self.actor.cast(Message::Tell(message)).ok().context("the actor has stopped")?;
