@@ -101,7 +101,7 @@ pub fn http_routes(bytes: &[u8]) {
     let _invalid = (Announced::read(&text), Profile::new().openapi(&document, None).map(Table::new));
     let (lines, path) = text.rsplit_once('\n').unwrap_or(("", &text));
     let mut headers = HeaderMap::new();
-    headers.extend(HeaderValue::from_str(path).map(|cookies| (COOKIE, cookies)));
+    headers.extend(HeaderValue::from_bytes(path.as_bytes()).map(|cookies| (COOKIE, cookies)));
     for line in lines.lines() {
         let _invalid = line.parse::<Statuses>();
         if let Ok(sticky) = line.parse::<Sticky>() {

@@ -226,7 +226,7 @@ fn observe(body: Body, entry: Option<AccessEntry>, grpc_failures: Option<Statuse
 /// Adds the caller, the trace context and the options. A streamed request has no fixed deadline.
 fn describe_call(headers: &mut HeaderMap, cx: &Context, is_streamed: bool) {
     let mut set = |name, value: Option<String>| {
-        if let Some(Ok(value)) = value.map(HeaderValue::try_from) {
+        if let Some(Ok(value)) = value.map(String::into_bytes).map(HeaderValue::try_from) {
             headers.insert(HeaderName::from_static(name), value);
         }
     };

@@ -200,7 +200,8 @@ fn headers(variables: &mut Variables, signal: Signal, endpoint: &Endpoint) -> He
 
 /// Returns whether the header is valid and was added.
 fn add_header(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
-    let (Ok(name), Ok(mut value)) = (name.parse::<HeaderName>(), HeaderValue::from_str(value)) else {
+    let (Ok(name), Ok(mut value)) = (name.parse::<HeaderName>(), HeaderValue::from_bytes(value.as_bytes()))
+    else {
         return false;
     };
     value.set_sensitive(true);

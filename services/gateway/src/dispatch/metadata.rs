@@ -48,9 +48,21 @@ pub(crate) fn add_to(headers: &mut HeaderMap, prefix: &str, entries: &[(String, 
         // The service's node has validated the name and value. Invalid entries from a faulty node are
         // dropped.
         if let (Ok(name), Ok(value)) =
-            (HeaderName::try_from(format!("{prefix}{name}")), HeaderValue::try_from(value))
+            (HeaderName::try_from(format!("{prefix}{name}")), HeaderValue::from_bytes(value.as_bytes()))
         {
             let _full = headers.try_append(name, value);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn response_metadata_need_not_be_ascii() {
+        let mut headers = HeaderMap::new();
+        add_to(&mut headers, "", &[("city".to_owned(), "Zürich".to_owned())]);
+        assert_eq!(text_of(&headers, &HeaderName::from_static("city")).unwrap(), "Zürich");
     }
 }

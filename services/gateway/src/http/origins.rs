@@ -238,7 +238,7 @@ pub fn gateway_origins(bytes: &[u8]) {
     let [allowed, host, origin] = [(); 3].map(|()| words.next().unwrap_or_default());
     let origins =
         Origins::new(&[allowed.to_owned()], &[]).or_else(|_| Origins::new(&[], &[allowed.to_owned()]));
-    let request = Request::get("/").header(HOST, host).header(ORIGIN, origin).body(());
+    let request = Request::get("/").header(HOST, host.as_bytes()).header(ORIGIN, origin.as_bytes()).body(());
     let (Ok(origins), Ok(request)) = (origins, request) else { return };
     let Ok(cross_origin) = origins.check(&request, true) else { return };
     let (scheme, _) = origin.split_once("://").expect("an admitted origin has a scheme");

@@ -157,8 +157,9 @@ impl<B: http_body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + 
 
 /// A `POST` with JSON, unless the headers name another content type.
 pub(crate) fn post<B>(path: &str, headers: &[(&str, &str)], body: B) -> Request<B> {
-    let request =
-        headers.iter().fold(Request::post(path), |request, (name, value)| request.header(*name, *value));
+    let request = headers
+        .iter()
+        .fold(Request::post(path), |request, (name, value)| request.header(*name, value.as_bytes()));
     let mut request = request.body(body).unwrap();
     request.headers_mut().entry("content-type").or_insert_with(|| "application/json".parse().unwrap());
     request

@@ -84,6 +84,21 @@ async fn neither_side_can_forge_the_headers_of_the_mesh() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_key_that_is_not_ascii_reaches_the_server() {
+    let mut script = Scripted::start().await;
+    let client = client(&script.mesh, CALLER);
+    let request = Request::get("/").header("qmesh-key", "Zürich".as_bytes()).body(Body::empty()).unwrap();
+    let (response, key) = tokio::join!(client.send(request), async {
+        let (request, respond) = script.accept().await;
+        respond.send(Response::new(Body::empty())).unwrap();
+        request.headers().get("qmesh-key").cloned()
+    });
+    assert_eq!(response.unwrap().status(), 200);
+    assert_eq!(key.as_ref().map(AsRef::as_ref), Some("Zürich".as_bytes()));
+    finish(script.mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_calls_of_a_handler_inherit_its_deadline_and_trace() {
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
     let mut script = Scripted::start().await;

@@ -57,7 +57,7 @@ pub(super) async fn connect(
     let value = |text: String| {
         let invalid_token =
             |_invalid| io::Error::new(io::ErrorKind::InvalidInput, "a token may contain only visible ASCII");
-        HeaderValue::try_from(text).map_err(invalid_token)
+        HeaderValue::try_from(text.into_bytes()).map_err(invalid_token)
     };
     let mut headers = HeaderMap::new();
     // Send an origin, because Go's listener rejects a request without one.

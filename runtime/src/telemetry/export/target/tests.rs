@@ -85,6 +85,12 @@ fn an_option_for_one_signal_overrides_the_general_one() {
 }
 
 #[test]
+fn a_header_need_not_be_ascii() {
+    let [traces, ..] = all(&[ENDPOINT, HTTP, ("OTEL_EXPORTER_OTLP_HEADERS", "city=Z%C3%BCrich")]);
+    assert_eq!(traces.headers["city"].as_bytes(), "Zürich".as_bytes());
+}
+
+#[test]
 fn an_unsupported_option_is_reported_once_and_the_export_goes_on() {
     for (option, value) in
         [("PROTOCOL", "http/json"), ("COMPRESSION", "zstd"), ("TIMEOUT", "soon"), ("INSECURE", "1")]

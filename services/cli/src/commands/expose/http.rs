@@ -203,6 +203,17 @@ fn parse_host(typed: &str) -> Result<HeaderValue, String> {
 }
 
 fn parse_header(typed: &str) -> Result<(HeaderName, HeaderValue), String> {
-    let header = typed.split_once(':').and_then(|(name, it)| name.parse().ok().zip(it.trim().parse().ok()));
+    let value = |text: &str| HeaderValue::from_bytes(text.trim().as_bytes()).ok();
+    let header = typed.split_once(':').and_then(|(name, text)| name.parse().ok().zip(value(text)));
     header.ok_or_else(|| "write NAME: VALUE, such as 'X-Forwarded-Proto: https'".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_need_not_be_ascii() {
+        assert_eq!(parse_header("City: Zürich").unwrap().1.as_bytes(), "Zürich".as_bytes());
+    }
 }

@@ -58,7 +58,9 @@ pub(super) fn set_forwarded<B>(request: &mut Request<B>, arrival: Arrival, prefi
         ("x-forwarded-port", told("x-forwarded-port").unwrap_or_default()),
         ("x-forwarded-prefix", &[outer_prefix, prefix.unwrap_or_default()].concat()),
     ]
-    .map(|(name, value)| HeaderValue::from_str(value).ok().filter(|it| !it.is_empty()).map(|it| (name, it)));
+    .map(|(name, value)| {
+        HeaderValue::from_bytes(value.as_bytes()).ok().filter(|it| !it.is_empty()).map(|it| (name, it))
+    });
     let headers = request.headers_mut();
     let forged: Vec<_> = headers.keys().filter(|name| is_forwarding_header(name.as_str())).cloned().collect();
     for name in forged {
