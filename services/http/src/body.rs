@@ -74,7 +74,8 @@ impl Body {
         Self::received(body, Version::HTTP_11, reason)
     }
 
-    /// Like [`new`](Self::new). In HTTP/2, hyper ends a body normally after a reset with `NO_ERROR`, which is a cut.
+    /// Like [`new`](Self::new). hyper before 1.13 ends an HTTP/2 body normally after a reset with `NO_ERROR`,
+    /// which is a cut.
     pub(crate) fn received<B>(body: B, version: Version, reason: Reason) -> Self
     where
         B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,

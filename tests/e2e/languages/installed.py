@@ -56,7 +56,7 @@ def node(packages: Path | None, project: Path) -> None:
         with tempfile.TemporaryDirectory() as clone:
             run(tool("git"), "clone", "--quiet", "--depth=1", ROOT.as_uri(), clone, cwd=project, env=CLEAN, timeout=PATIENCE_SECONDS)
             run(sys.executable, Path(clone, "services/cli/release/install_npm.py"), cwd=project, env=os.environ, timeout=BUILD_SECONDS)
-    run(tool("npm"), "install", *flags, "zod", "typescript", "@types/node@20", cwd=project, env=CLEAN, timeout=INSTALL_SECONDS)
+    run(tool("npm"), "install", *flags, "zod", "typescript", "@types/node@26", cwd=project, env=CLEAN, timeout=INSTALL_SECONDS)
     run(tool("npm"), "ci", *flags, cwd=project, env=CLEAN, timeout=INSTALL_SECONDS)
     qmesh, tsc = (tool(name, str(project / "node_modules/.bin")) for name in ["qmesh", "tsc"])
     # The client imports types that are generated from the running service.

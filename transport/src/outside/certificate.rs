@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use rcgen::{CertificateParams, CertifiedKey, KeyPair};
+use rcgen::{CertificateParams, CertifiedKey, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::sign::SingleCertAndKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::net::TcpStream;
@@ -107,7 +107,8 @@ impl PortCertificate {
 
 /// Generates a key, and a self-signed certificate for `localhost`.
 fn generate() -> Result<CertifiedKey<KeyPair>, rcgen::Error> {
-    let signing_key = KeyPair::generate()?;
+    // Every client of TLS 1.3 supports this curve, which is not rcgen's default.
+    let signing_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new(["localhost".to_owned()])?;
     // Strict verifiers, such as aioquic's, require this extension even in a self-signed certificate.
     params.use_authority_key_identifier_extension = true;
@@ -140,5 +141,15 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
         follow_links(&path.with_file_name(path.read_link()?))
     } else {
         Ok(path.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_generated_key_has_the_curve_that_tls_requires() {
+        assert_eq!(generate().unwrap().signing_key.algorithm(), &PKCS_ECDSA_P256_SHA256);
     }
 }

@@ -6,7 +6,9 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SigningKey};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey,
+};
 
 /// The name in the certificates of both sides.
 pub const HOST_NAME: &str = "localhost";
@@ -42,7 +44,8 @@ impl Certificates {
     pub(crate) fn create(folder: &Path) -> Result<Self> {
         let mut params = CertificateParams::new([])?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate()?)?;
+        let authority =
+            CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)?;
         let this = Self::open(folder);
         fs::write(this.authority_path(), authority.pem())?;
         for side in [Side::Server, Side::Client] {
@@ -80,7 +83,7 @@ impl Certificates {
     }
 
     fn issue(&self, side: Side, authority: &CertifiedIssuer<'_, impl SigningKey>) -> Result<()> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
         let certificate = CertificateParams::new([HOST_NAME.to_owned()])?.signed_by(&key, authority)?;
         let [certificate_path, key_path] = self.identity_paths(side);
         fs::write(certificate_path, certificate.pem())?;
