@@ -106,7 +106,7 @@ async def test_the_queue_time_is_reported(node: TemporaryNode) -> None:
 
     async def waiting() -> set[str]:
         command = [os.environ["QMESH_BINARY"], "tree", "-o", "json", f"--data-dir={node.data_dir}"]
-        rows = json.loads(await asyncio.to_thread(subprocess.check_output, command))
+        rows = json.loads(await asyncio.to_thread(subprocess.check_output, command, text=True))
         return {row["path"].rpartition("/")[2] for row in rows if 300 <= (row["oldest_ms"] or 0) <= (time.monotonic() - began) * 1000}
 
     subjects = (qmesh.client(Single), qmesh.client(Entity, key="busy"))
