@@ -86,7 +86,7 @@ class Queue<T> {
   }
 
   async take(): Promise<T> {
-    return (await this.#items.next()).value[0];
+    return (await this.#items.next()).value![0];
   }
 }
 
