@@ -162,6 +162,7 @@ impl Telemetry {
         let node = StringValue::from(Arc::<str>::from(name));
         let recorder = recorder.map(Arc::new);
         let tracer = Tracer::of_node(self.tracer.as_deref(), node.clone(), recorder).map(Arc::new);
+        #[cfg_attr(not(feature = "opentelemetry"), expect(unreachable_code, reason = "no instruments exist"))]
         let meter = self.instruments.map(|instruments| Arc::new(Meter::new(instruments, node)));
         let by_name_metrics = meter.as_ref().map(ByNameMetrics::new);
         let watch = Some(Arc::new(Watch::new(name)));

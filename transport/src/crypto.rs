@@ -17,6 +17,12 @@ pub(crate) use webpki::aws_lc_rs as signatures;
 #[cfg(not(feature = "aws-lc"))]
 pub(crate) use ring::{digest, hmac};
 #[cfg(not(feature = "aws-lc"))]
-pub(crate) use rustls::crypto::ring::{default_provider, sign::any_supported_type};
+pub(crate) use rustls::crypto::ring::sign::any_supported_type;
 #[cfg(not(feature = "aws-lc"))]
 pub(crate) use webpki::ring as signatures;
+
+#[cfg(not(feature = "aws-lc"))]
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, but the program has chosen it")]
+pub(crate) fn default_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
