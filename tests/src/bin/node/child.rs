@@ -14,9 +14,8 @@ pub(crate) async fn main() -> Result<()> {
     let data_dir = env::args().nth(1).context("expected a data directory")?;
     let credentials = Identity::dev(data_dir)?.credentials("child")?;
     let endpoint = StdioEndpoint::of_parent(credentials, StreamConfig::default())?;
-    {
-        println!("this goes to standard error");
-    }
+    // Checks that printing does not corrupt the session.
+    println!("this goes to standard error");
     let parent =
         endpoint.listener().accept().await.context("the parent did not connect")?.handshake().await?;
     let mut channel = parent.accept().await?;
