@@ -3,7 +3,7 @@
 //! The judge is the first instance that responds, and all callers try them in the same order: by rendezvous
 //! hashing, with stable instances first. Any node evaluates the reports that it gets, so there is no election.
 
-use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_discovery::NodeRecord;
@@ -48,7 +48,7 @@ struct Running<'a> {
 }
 
 /// Reports, judges and checks deadlines for as long as the node runs. Costs nothing without a canary or a fault.
-pub(crate) async fn run(node: &Arc<NodeInner>) -> Infallible {
+pub(crate) async fn run(node: &Arc<NodeInner>) -> ! {
     // The judges to skip, each until a time.
     let (skipped, waiting_in) = (&Mutex::new(VecMap::new()), &mut VecMap::new());
     let judge_all = |in_force: Arc<InForce>| {
@@ -67,7 +67,7 @@ pub(crate) async fn run(node: &Arc<NodeInner>) -> Infallible {
     }
 }
 
-async fn every_tick<F: Future>(node: &NodeInner, mut work: impl FnMut(Arc<InForce>) -> F) -> Infallible {
+async fn every_tick<F: Future>(node: &NodeInner, mut work: impl FnMut(Arc<InForce>) -> F) -> ! {
     let mut changes = node.policy_state().changed.follow();
     loop {
         let mut ticks = interval(CANARY_TICK);

@@ -12,7 +12,6 @@ mod registry;
 pub(super) mod store_change;
 
 use std::{
-    convert::Infallible,
     fmt::Display,
     future::pending,
     sync::{
@@ -235,7 +234,7 @@ impl StoreGuard {
 
     /// Repeats the registration of an accepted store until the registry has it. Otherwise the next start, without
     /// the flag, would refuse the store that has the data.
-    pub(super) async fn finish_replacement(&self, id: StoreId) -> Infallible {
+    pub(super) async fn finish_replacement(&self, id: StoreId) -> ! {
         let mut backoff = REGISTRY_BACKOFF;
         while self.owes_replacement.load(Relaxed)
             && let Some(registry) = self.node.state_store().registry.as_deref()

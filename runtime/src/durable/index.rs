@@ -6,7 +6,6 @@ pub(super) mod written;
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     future::pending,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -114,9 +113,9 @@ pub(super) fn complete(service: &Service, key: &str, record: &mut Record) -> Res
     Ok(lacks_any)
 }
 
-pub(super) async fn backfill(service: &Service, table: &dyn Table) -> Infallible {
+pub(super) async fn backfill(service: &Service, table: &dyn Table) -> ! {
     if service.indexes.is_empty() {
-        pending::<Infallible>().await;
+        pending::<!>().await;
     }
     loop {
         if let Err(error) = backfill_own_keys(service, table).await {

@@ -3,7 +3,7 @@
 pub(super) mod postponed;
 pub(super) mod scrub;
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
@@ -48,7 +48,7 @@ struct ExpiryClock {
     pending: Option<(i64, Instant)>,
 }
 
-pub(super) async fn run(service: &Service, table: &Arc<dyn Table>, shards: &[Arc<dyn Table>]) -> Infallible {
+pub(super) async fn run(service: &Service, table: &Arc<dyn Table>, shards: &[Arc<dyn Table>]) -> ! {
     let marker_shard = shard_of(MARKER_KEY, shards.len());
     let waking = |number, shard| wake_due_entities(service, &**table, shard, number, number == marker_shard);
     tokio::select! {
@@ -64,7 +64,7 @@ async fn wake_due_entities(
     shard: &dyn Table,
     number: usize,
     has_marker: bool,
-) -> Infallible {
+) -> ! {
     loop {
         service.guard.set_asynchronous_standbys(table.has_asynchronous_standbys());
         service.fenced.forget_elapsed();
@@ -166,7 +166,7 @@ pub(super) async fn wait_for_start(service: &Service, mut keys: Vec<String>) {
     }
 }
 
-async fn expire_replies(service: &Service, table: &Arc<dyn Table>, shard: &dyn Table) -> Infallible {
+async fn expire_replies(service: &Service, table: &Arc<dyn Table>, shard: &dyn Table) -> ! {
     let started = Instant::now();
     let mut clock = ClockWatch::new(service.node.clock());
     let mut expiry_clock = ExpiryClock::default();

@@ -1,6 +1,6 @@
 //! Runs a loop for each shard of a table.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
@@ -12,10 +12,10 @@ pub(super) fn of(table: &Arc<dyn Table>) -> Vec<Arc<dyn Table>> {
     if shards.is_empty() { vec![Arc::clone(table)] } else { shards }
 }
 
-pub(super) async fn run_each<'a, F: Future<Output = Infallible>>(
+pub(super) async fn run_each<'a, F: Future<Output = !>>(
     shards: &'a [Arc<dyn Table>],
     run: impl Fn(usize, &'a dyn Table) -> F,
-) -> Infallible {
+) -> ! {
     if let [only] = shards {
         run(0, &**only).await;
     }

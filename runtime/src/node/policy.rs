@@ -1,6 +1,6 @@
 //! Spreads the traffic policy, and applies its changes to this node's services.
 
-use std::{convert::Infallible, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use qmesh_transport::{Credentials, RevocationList};
@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Fetches newer policies and verdicts as peers announce them, and follows the directory.
-pub(crate) async fn run(node: &NodeInner) -> Infallible {
+pub(crate) async fn run(node: &NodeInner) -> ! {
     let announcements = node.policy_announced.follow();
     tokio::select! {
         biased;
@@ -53,7 +53,7 @@ fn fetch<'a>(node: &'a NodeInner, link: &'a Link) -> BoxFuture<'a, ()> {
 }
 
 /// Updates the weights of this node's services when the policy changes, or an instance that they may depend on.
-async fn announce_weights(node: &NodeInner) -> Infallible {
+async fn announce_weights(node: &NodeInner) -> ! {
     let (mut changes, mut applied) = (node.follow_changes(), Arc::default());
     loop {
         changes.changed().await;

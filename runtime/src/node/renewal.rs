@@ -4,7 +4,6 @@ mod files;
 mod roots;
 
 use std::{
-    convert::Infallible,
     pin::pin,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -49,7 +48,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
 }
 
 /// Has all certificates checked after a step of the clock, which the timers of the regular checks do not see.
-async fn follow_clock(node: &NodeInner) -> Infallible {
+async fn follow_clock(node: &NodeInner) -> ! {
     let mut clock = ClockWatch::new(node.clock());
     loop {
         clock.stepped().await;
@@ -58,7 +57,7 @@ async fn follow_clock(node: &NodeInner) -> Infallible {
     }
 }
 
-async fn keep_renewed(node: &Arc<NodeInner>, identity: &Identity) -> Infallible {
+async fn keep_renewed(node: &Arc<NodeInner>, identity: &Identity) -> ! {
     let mut backoff = BACKOFF;
     let mut requested = node.renewal_checks.follow();
     loop {

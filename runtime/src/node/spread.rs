@@ -7,7 +7,7 @@
 //! A peer may announce what it does not have. So all announcing peers are queried, with staggered starts,
 //! until one returns it. Peers that have failed before are queried last.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{
     future::BoxFuture,
@@ -37,10 +37,7 @@ pub(super) struct Spreading {
 }
 
 /// Fetches newer state as peers announce it.
-pub(super) async fn run(
-    node: &NodeInner,
-    Spreading { mut announcements, lack, fetch }: Spreading,
-) -> Infallible {
+pub(super) async fn run(node: &NodeInner, Spreading { mut announcements, lack, fetch }: Spreading) -> ! {
     let mut queries = FuturesUnordered::<BoxFuture<'_, Arc<Link>>>::new();
     let mut queried: Vec<Arc<Link>> = Vec::new();
     loop {

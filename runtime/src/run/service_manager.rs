@@ -1,7 +1,7 @@
 //! Notifies the service manager (systemd, for units with `Type=notify`) that the node is ready, reloading,
 //! stopping or alive.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{future::pending, time::Duration};
 
 use tokio::time::{interval, sleep};
 
@@ -27,7 +27,7 @@ pub(super) enum State {
 ///
 /// # Cancel safety
 /// Cancel safe.
-pub(super) async fn keep_notified(node: &Node) -> Infallible {
+pub(super) async fn keep_notified(node: &Node) -> ! {
     if is_present() {
         node.inner().tree().group("systemd").supervise(|| notify_while_alive(node)).await;
     }

@@ -1,6 +1,6 @@
 //! Signal handling: graceful shutdown on SIGINT and SIGTERM, and reloading settings on SIGHUP.
 
-use std::{convert::Infallible, process::ExitCode, time::Duration};
+use std::{process::ExitCode, time::Duration};
 
 #[cfg(windows)]
 use tokio::signal::windows;
@@ -60,7 +60,7 @@ pub async fn work_until_signal(
     node: &Node,
     signals: &mut Signals,
     reload: impl FnMut(),
-    work: impl Future<Output = Infallible>,
+    work: impl Future<Output = !>,
 ) {
     let signal = tokio::select! {
         biased;

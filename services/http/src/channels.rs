@@ -6,7 +6,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     future::pending,
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::Arc,
@@ -88,7 +87,7 @@ impl Slot {
     }
 
     /// Poll this while the request awaits its response.
-    pub(crate) async fn detect_long_poll(self: &Arc<Self>) -> Infallible {
+    pub(crate) async fn detect_long_poll(self: &Arc<Self>) -> ! {
         sleep(LONG_POLL_AFTER).await;
         let _waiting = Waiting::begin(self);
         pending().await

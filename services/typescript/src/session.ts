@@ -41,10 +41,12 @@ export class Session implements Listener {
   #connection: Connection | undefined;
   readonly #drains = new WeakMap<Offer, AbortController>();
   #nextId = 1;
-  #resolveEnded = () => {};
+  readonly #resolveEnded: () => void;
 
   constructor(attachment: Attachment) {
-    this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
+    const { promise, resolve } = Promise.withResolvers<void>();
+    this.ended = promise;
+    this.#resolveEnded = resolve;
     this.#attach(attachment).catch((cause) => {
       this.#end(new Failure("notSent", "unavailable", "UNAVAILABLE", `no node: ${messageOf(cause)}`, { cause }));
     });

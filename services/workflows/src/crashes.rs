@@ -4,7 +4,7 @@
 //! interrupted are *suspects*. A process starts one suspect at a time, and a crash counts against the one that it has
 //! *isolated* in that way. The isolation lasts longer with each crash, so that innocent steps are delayed only briefly.
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use tokio::time::sleep;
 
@@ -64,7 +64,7 @@ impl Operation<'_> {
     }
 
     /// Lets the next suspect start once this attempt has lasted long enough.
-    pub(crate) async fn end_isolation(self, isolation: Option<Isolation>) -> Infallible {
+    pub(crate) async fn end_isolation(self, isolation: Option<Isolation>) -> ! {
         let earlier = |entry: &Entry| entry.crashes.saturating_sub(CRASHES_OF_SUSPECT) as usize;
         if isolation.is_some()
             && let Some(time) = ISOLATIONS.get(self.read(earlier))

@@ -1,6 +1,6 @@
 //! The heartbeats of a long attempt, and the checkpoint that they leave for the next one.
 
-use std::{convert::Infallible, future::pending, panic::AssertUnwindSafe, time::Duration};
+use std::{future::pending, panic::AssertUnwindSafe, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -53,7 +53,7 @@ impl Heartbeats {
 }
 
 impl Operation<'_> {
-    pub(crate) async fn store_checkpoints(self, heartbeats: &Heartbeats) -> Infallible {
+    pub(crate) async fn store_checkpoints(self, heartbeats: &Heartbeats) -> ! {
         let began = Instant::now();
         loop {
             heartbeats.changed.notified().await;

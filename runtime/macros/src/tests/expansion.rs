@@ -41,7 +41,9 @@ fn a_contract_expands_to_its_golden_file() {
 fn a_renamed_dependency_is_named_everywhere() {
     let expansion =
         expand(r#"name = "c", crate = mesh::reexport"#, "trait Clock { async fn now(&self) -> u64; }");
-    assert!(expansion.contains(r#"crate = "mesh::reexport::__private::serde""#), "{expansion}");
+    // The attribute may wrap.
+    let unspaced: String = expansion.split_whitespace().collect();
+    assert!(unspaced.contains(r#"#[serde(crate="mesh::reexport::__private::serde""#), "{expansion}");
     assert!(!expansion.contains("::qmesh"), "{expansion}");
 }
 

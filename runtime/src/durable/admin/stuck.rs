@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
     time::Duration,
 };
 
@@ -101,7 +100,7 @@ async fn of_entity(table: &dyn Table, key: &str, now: u64) -> Result<Vec<Work>, 
 }
 
 /// Keeps the stuck work in the instance's report up to date.
-pub(in crate::durable) async fn report(service: &Service, table: &dyn Table) -> Infallible {
+pub(in crate::durable) async fn report(service: &Service, table: &dyn Table) -> ! {
     let mut after = Cursor::default();
     loop {
         sleep(REPORT_INTERVAL).await;

@@ -4,7 +4,6 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
-    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -156,7 +155,7 @@ impl Queue {
 
 impl Writer<'_> {
     /// Advances the generation of the `store` before the first write of an entity.
-    pub(in crate::durable) async fn run(self, guard: &StoreGuard, store: &Arc<dyn Table>) -> Infallible {
+    pub(in crate::durable) async fn run(self, guard: &StoreGuard, store: &Arc<dyn Table>) -> ! {
         let (id, advanced) = (StoreId(store.id()), OnceCell::new());
         shards::run_each(self.shards, |shard, table| {
             self.write(shard, table, guard, id, || advanced.get_or_init(|| guard.advance(id, store)))
@@ -171,7 +170,7 @@ impl Writer<'_> {
         guard: &StoreGuard,
         id: StoreId,
         prepare: impl FnOnce() -> F,
-    ) -> Infallible {
+    ) -> ! {
         let Self { queue, status, .. } = *self;
         let added = Arc::clone(&queue.shards.lock()[shard].added);
         let mut prepare = Some(prepare);

@@ -1,6 +1,6 @@
 //! Keeps the owner in a store up to date: the mesh that it belongs to, and its generation.
 
-use std::{convert::Infallible, future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use qmesh_transport::CLOCK_SKEW;
 use tokio::time::{sleep, timeout};
@@ -69,7 +69,7 @@ impl StoreGuard {
     }
 
     /// Calls [`finish`](Self::finish) when the entities have stopped.
-    pub(in crate::durable) async fn finish_at_stop(&self, id: StoreId, store: &dyn Owned) -> Infallible {
+    pub(in crate::durable) async fn finish_at_stop(&self, id: StoreId, store: &dyn Owned) -> ! {
         if let Ok(_stop_waits_for_this) = self.health.stop_requested().await {
             self.finish(id, store).await;
         }

@@ -3,7 +3,7 @@
 //! The store orders entities by their due time alone. These waits are short, so they usually come first among the
 //! times that were set before the step, even if its size is unknown after a restart. The scrub finds the rest.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use tokio::time::sleep;
 
@@ -26,7 +26,7 @@ const PAGE_KEYS: usize = 512;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Searches after each backward step, and whenever this instance may have gained keys.
-pub(in crate::durable) async fn wake_entities(service: &Service, table: &dyn Table) -> Infallible {
+pub(in crate::durable) async fn wake_entities(service: &Service, table: &dyn Table) -> ! {
     let node = &service.node;
     let mut clock = ClockWatch::new(node.clock());
     let mut stepped_ms = 0;

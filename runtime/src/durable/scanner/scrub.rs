@@ -1,7 +1,7 @@
 //! Checks stored data that no entity is reading. Damage to a key or a due time would otherwise only make an entity
 //! or a reminder disappear.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use tokio::time::sleep;
 
@@ -21,7 +21,7 @@ const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 /// The time between two passes over an instance's records.
 const SCRUB_INTERVAL: Duration = Duration::from_hours(6);
 
-pub(in crate::durable) async fn run(service: &Service, table: &dyn Table) -> Infallible {
+pub(in crate::durable) async fn run(service: &Service, table: &dyn Table) -> ! {
     let mut after = String::new();
     loop {
         sleep(SCRUB_PAUSE).await;

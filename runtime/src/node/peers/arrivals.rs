@@ -1,8 +1,6 @@
 //! Reports incoming traffic to the failure detector. A peer that sends any bytes is alive, even if its gossip
 //! is late.
 
-use std::convert::Infallible;
-
 use tokio::time::{Instant, sleep};
 
 use crate::{collections::VecMap, node::NodeInner};
@@ -11,7 +9,7 @@ use crate::{collections::VecMap, node::NodeInner};
 const SAMPLES_PER_SILENCE: u32 = 4;
 
 /// Samples the byte counters of all sessions, which avoids any overhead on the receive path.
-pub(crate) async fn report(node: &NodeInner) -> Infallible {
+pub(crate) async fn report(node: &NodeInner) -> ! {
     let gossip = &node.config().gossip;
     let period = gossip.silence_min.max(gossip.interval) / SAMPLES_PER_SILENCE;
     let mut counts = VecMap::new();

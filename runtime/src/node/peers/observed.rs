@@ -5,7 +5,7 @@
 //! coordinating through the `punch` module, and such a dial would break hole punching.
 
 use std::net::IpAddr;
-use std::{cmp::Reverse, convert::Infallible, future::pending, time::Duration};
+use std::{cmp::Reverse, future::pending, time::Duration};
 
 use qmesh_discovery::NodeRecord;
 use qmesh_transport::Address;
@@ -24,7 +24,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) const OBSERVED_MAX: usize = 4;
 
 /// Reports to the peer the address at which this node sees it, initially and on every change.
-pub(super) async fn report(node: &NodeInner, link: &Link) -> Infallible {
+pub(super) async fn report(node: &NodeInner, link: &Link) -> ! {
     let (id, mut reported) = (link.session().peer().id(), None);
     while let Some(address) = observed_on(link) {
         node.parts.peer_store.record_observed(id, &address);

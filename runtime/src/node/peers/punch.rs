@@ -9,7 +9,7 @@
 //!   |<== dials too, if no session has come ===|  for a peer behind several NATs, or with random ports
 //! ```
 
-use std::{convert::Infallible, future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use qmesh_discovery::FULL_MESH_MAX;
 use qmesh_transport::{Address, NodeId};
@@ -65,9 +65,9 @@ pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>)
 }
 
 /// Retries hole punching for as long as the session is relayed.
-pub(super) async fn while_relayed(node: &NodeInner, peer: &Peer, link: &Link) -> Infallible {
+pub(super) async fn while_relayed(node: &NodeInner, peer: &Peer, link: &Link) -> ! {
     if link.rank().path != PathKind::Relay {
-        pending::<Infallible>().await;
+        pending::<!>().await;
     }
     loop {
         start_attempt(node, peer);

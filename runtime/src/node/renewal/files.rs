@@ -4,7 +4,7 @@
 //! once two polls agree. A file that is still being written may be valid but incomplete, and a CA that is
 //! missing for only a moment would close sessions.
 
-use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_transport::{Credentials, Identity};
@@ -27,7 +27,7 @@ struct Warning {
 }
 
 /// Applies changes of the identity's files, if it has any.
-pub(super) async fn follow(node: &NodeInner, identity: &Identity) -> Infallible {
+pub(super) async fn follow(node: &NodeInner, identity: &Identity) -> ! {
     let Some(paths) = identity.files() else { pending().await };
     let [certificate, key, authority] = paths.map(|path| path.display().to_string());
     let what = format!("its certificate files ({certificate}, {key}, {authority})");

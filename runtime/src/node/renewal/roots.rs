@@ -1,13 +1,11 @@
 //! Follows the replacement of the mesh's root CA, which the new root announces in its revocation list.
 
-use std::convert::Infallible;
-
 use qmesh_transport::Identity;
 
 use crate::node::NodeInner;
 
 /// Stores and applies the roots that the lists name, and starts a renewal for each new list.
-pub(super) async fn follow(node: &NodeInner, identity: &Identity) -> Infallible {
+pub(super) async fn follow(node: &NodeInner, identity: &Identity) -> ! {
     let (mut changes, mut followed) = (node.lists_replaced.follow(), Vec::new());
     loop {
         let mut lists = node.revocations().lists();

@@ -1,6 +1,6 @@
 //! Keeps the mesh busy after the run by replaying a sample of the calls.
 
-use std::{convert::Infallible, time::Duration};
+use std::time::Duration;
 
 use qmesh::Node;
 use tokio::{task::JoinSet, time::interval};
@@ -15,7 +15,7 @@ const CALL_INTERVAL: Duration = Duration::from_millis(50);
 const CALLS_MAX: usize = 32;
 
 /// Makes calls until cancelled. Their outcomes are visible in the console.
-pub(crate) async fn call_forever(node: &Node, sample: &[Vec<String>]) -> Infallible {
+pub(crate) async fn call_forever(node: &Node, sample: &[Vec<String>]) -> ! {
     let client: CounterClient = node.client();
     let (mut ticks, mut calls) = (interval(CALL_INTERVAL), JoinSet::new());
     let mut batches = (0..).zip(sample.iter().cycle());

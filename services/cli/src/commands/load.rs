@@ -2,7 +2,7 @@
 
 mod schedule;
 
-use std::{collections::BTreeMap, convert::Infallible, process::ExitCode, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, process::ExitCode, sync::Arc, time::Duration};
 
 use heck::ToSnakeCase as _;
 use qmesh::{Failure, Node};
@@ -190,7 +190,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
 // === impl LoadGenerator ===
 
 impl LoadGenerator<'_> {
-    async fn call_forever(&mut self) -> Infallible {
+    async fn call_forever(&mut self) -> ! {
         let unpolled = Arc::new(Semaphore::new(UNPOLLED_CALLS_MAX));
         loop {
             for service in self.services.clone() {

@@ -1,6 +1,6 @@
 //! Shows how much of a backup has been written.
 
-use std::{convert::Infallible, io, path::Path, time::Duration};
+use std::{io, path::Path, time::Duration};
 
 use indicatif::{HumanBytes, ProgressBar};
 use qmesh_terminal::output::{self, OutputFormat};
@@ -12,7 +12,7 @@ const PROGRESS_REDRAW: Duration = Duration::from_millis(200);
 const PROGRESS_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Shows the size of `directory` until it is dropped.
-pub(super) async fn show(directory: &Path, output: OutputFormat) -> Infallible {
+pub(super) async fn show(directory: &Path, output: OutputFormat) -> ! {
     let is_drawn = output == OutputFormat::Table && output::is_drawn_on(&io::stderr());
     let (spinner, started) = (is_drawn.then(ProgressBar::new_spinner), Instant::now());
     loop {
