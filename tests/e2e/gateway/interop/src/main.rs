@@ -11,6 +11,10 @@ mod orca;
 #[cfg(has_protos)]
 mod service;
 
+// Otherwise cargo warns of an unused dependency.
+#[cfg(not(has_protos))]
+use qmesh_gateway as _;
+
 #[cfg(not(has_protos))]
 fn main() -> anyhow::Result<()> {
     anyhow::bail!(
