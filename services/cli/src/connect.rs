@@ -19,13 +19,13 @@ use qmesh_terminal::{
     output::{OutputFormat, notice},
     text,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use self::{
     identity::{DataDir, IdentityArgs, NamedIdentity},
     race::{Candidate, FailedAttempt},
 };
-use crate::{health, parse::names};
+use crate::{health, parse::names, release::Release};
 
 /// Flags that select the node to connect to.
 #[derive(Clone, Debug, Args)]
@@ -52,7 +52,7 @@ const LOCAL_HEAD_START: Duration = Duration::from_millis(300);
 /// Timeout for searching the local network, where the first response takes about a second.
 const MDNS_SEARCH_TIMEOUT: Duration = Duration::from_millis(2500);
 
-/// Maximum nodes that a command tries in place of one that is too old to know the whole policy.
+/// Maximum nodes that a command tries in place of one that is older than itself.
 const NEWER_NODE_TRIES_MAX: usize = 32;
 /// Minimum length of a node id prefix.
 const ID_CHARS_MIN: usize = 4;
@@ -90,20 +90,32 @@ impl Target {
         }
     }
 
-    /// Like [`connect_as`](Self::connect_as), but prefers a node that knows the whole policy. An older one also leaves
-    /// out what the others report of it.
-    pub(crate) async fn connect_for_policy(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
-        let mut first = Box::pin(self.connect_as(caller)).await?;
-        if self.node.is_some() || first.about().await?.verifies_grants() {
-            return Ok(first);
+    /// Like [`connect_as`](Self::connect_as), but prefers a node that is as new as this command, or else the newest
+    /// that responds. An older node knows only part of the policy, and drops newer fields from the reports of others.
+    pub(crate) async fn connect_to_newest(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
+        let mut client = Box::pin(self.connect_as(caller)).await?;
+        if self.node.is_some() {
+            return Ok(client);
         }
-        let nodes = first.nodes().await?;
+        let mut release = Release::of(&client.about().await?);
+        if !release.is_outdated() {
+            return Ok(client);
+        }
+        let nodes = client.nodes().await?;
         let attempts = nodes.iter().take(NEWER_NODE_TRIES_MAX).map(async |node| {
             let mut client = connect_to_known(caller, node, &node.name).await.ok()?;
-            client.about().await.ok()?.verifies_grants().then_some(client)
+            Some((Release::of(&client.about().await.ok()?), client))
         });
-        let mut newer = attempts.collect::<FuturesUnordered<_>>().filter_map(ready);
-        Ok(timeout(NEARBY_NODE_TIMEOUT, newer.next()).await.ok().flatten().unwrap_or(first))
+        let mut others = attempts.collect::<FuturesUnordered<_>>().filter_map(ready);
+        let deadline = Instant::now() + NEARBY_NODE_TIMEOUT;
+        while release.is_outdated()
+            && let Ok(Some((other_release, other))) = timeout_at(deadline, others.next()).await
+        {
+            if other_release > release {
+                (release, client) = (other_release, other);
+            }
+        }
+        Ok(client)
     }
 
     /// Connects directly to a node that the connected node does not know. Returns `None` if `--node` was

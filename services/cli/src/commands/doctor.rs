@@ -17,6 +17,7 @@ use crate::{
         identity,
     },
     operator_dir::{self, OperatorDir},
+    release::Release,
     session_path::SessionPath,
 };
 
@@ -52,7 +53,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         Some(named) if flags.cert.is_none() => authority::client_of(&named),
         _ => identity::client_identity(flags)?,
     };
-    let mut client = args.target.connect_for_policy(&caller).await?;
+    let mut client = args.target.connect_to_newest(&caller).await?;
     if let Some(name) = &args.forget {
         return forget(client, name, output).await;
     }
@@ -70,6 +71,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     for (service, error) in &diagnosis.unchecked {
         tracing::warn!(target: "qmesh::cli", error, "{service} is not checked");
     }
+    warn_of_outdated_node(client.node(), &diagnosis);
     let found = &diagnosis.findings;
     client.close().await;
     let paths = args.paths.then(|| paths(&diagnosis));
@@ -93,6 +95,18 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         }
     }
     Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
+}
+
+/// Warns if the node through which the others were queried may have dropped parts of their reports.
+fn warn_of_outdated_node(node: &str, diagnosis: &Diagnosis) {
+    let is_outdated = diagnosis.nodes.get(node).is_some_and(|about| Release::of(about).is_outdated());
+    if is_outdated && diagnosis.nodes.len() > 1 {
+        tracing::warn!(
+            target: "qmesh::cli",
+            "{node} is older than this command, and may hide the versions and findings of upgraded nodes; \
+             if there are any, name one with --node"
+        );
+    }
 }
 
 /// Compares the mesh with what the operator's directories know, and keeps a copy of a newer policy there.

@@ -26,7 +26,7 @@ use tokio::{
 };
 
 use crate::{
-    connect::Target,
+    connect::{Target, identity::client_identity},
     top::{self, KeyAction, ViewState},
 };
 
@@ -88,7 +88,7 @@ struct SnapshotJson {
 }
 
 async fn print_snapshot(target: &Target) -> anyhow::Result<ExitCode> {
-    let mut client = target.connect().await?;
+    let mut client = connect_for_findings(target).await?;
     let mut window = Window::new();
     client.rates(&mut window).await?;
     sleep(REFRESH_INTERVAL).await;
@@ -179,7 +179,7 @@ async fn poll_findings(target: &Target, sender: mpsc::Sender<Update>) {
         let found = async {
             let mut client = match cached.take() {
                 Some(client) => client,
-                None => target.connect().await?,
+                None => connect_for_findings(target).await?,
             };
             let diagnosis = client.diagnose().await?;
             cached = Some(client);
@@ -190,6 +190,10 @@ async fn poll_findings(target: &Target, sender: mpsc::Sender<Update>) {
         }
         sleep(DIAGNOSIS_INTERVAL).await;
     }
+}
+
+async fn connect_for_findings(target: &Target) -> anyhow::Result<ControlClient> {
+    Box::pin(target.connect_to_newest(&client_identity(&target.identity)?)).await
 }
 
 /// Reads key presses until the receiver is dropped.

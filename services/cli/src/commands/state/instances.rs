@@ -77,7 +77,7 @@ impl Instances {
     /// Connects to the instances of these services, or of all durable services.
     pub(crate) async fn connect(target: &Target, wanted: Option<&[String]>) -> anyhow::Result<Self> {
         let caller = client_identity(&target.identity)?;
-        let entry = Box::pin(target.connect_as(&caller)).await?;
+        let entry = Box::pin(target.connect_to_newest(&caller)).await?;
         let mut this = Self { entry, services: BTreeMap::new(), connections: BTreeMap::new() };
         let served = this.entry.services().await?;
         let all =
