@@ -5,27 +5,28 @@ mod address_files;
 pub(crate) mod authority;
 pub(crate) mod identity;
 mod local_network;
+pub(crate) mod newer_node;
 pub(crate) mod operator;
 mod race;
 mod vacancy;
 
-use std::{future::ready, net::IpAddr, path::Path, time::Duration};
+use std::{net::IpAddr, path::Path, time::Duration};
 
 use clap::Args;
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use qmesh::{Address, ControlClient, ControlError, NodeInfo};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{OutputFormat, notice},
     text,
 };
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::sleep;
 
 use self::{
     identity::{DataDir, IdentityArgs, NamedIdentity},
+    newer_node::Extent,
     race::{Candidate, FailedAttempt},
 };
-use crate::{health, parse::names, release::Release};
+use crate::{health, parse::names};
 
 /// Flags that select the node to connect to.
 #[derive(Clone, Debug, Args)]
@@ -52,8 +53,6 @@ const LOCAL_HEAD_START: Duration = Duration::from_millis(300);
 /// Timeout for searching the local network, where the first response takes about a second.
 const MDNS_SEARCH_TIMEOUT: Duration = Duration::from_millis(2500);
 
-/// Maximum nodes that a command tries in place of one that is older than itself.
-const NEWER_NODE_TRIES_MAX: usize = 32;
 /// Minimum length of a node id prefix.
 const ID_CHARS_MIN: usize = 4;
 
@@ -90,32 +89,19 @@ impl Target {
         }
     }
 
-    /// Like [`connect_as`](Self::connect_as), but prefers a node that is as new as this command, or else the newest
-    /// that responds. An older node knows only part of the policy, and drops newer fields from the reports of others.
+    /// Like [`connect_as`](Self::connect_as), but prefers a [newer node](newer_node) unless the user has named one.
     pub(crate) async fn connect_to_newest(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
         let mut client = Box::pin(self.connect_as(caller)).await?;
         if self.node.is_some() {
             return Ok(client);
         }
-        let mut release = Release::of(&client.about().await?);
-        if !release.is_outdated() {
-            return Ok(client);
-        }
-        let nodes = client.nodes().await?;
-        let attempts = nodes.iter().take(NEWER_NODE_TRIES_MAX).map(async |node| {
-            let mut client = connect_to_known(caller, node, &node.name).await.ok()?;
-            Some((Release::of(&client.about().await.ok()?), client))
-        });
-        let mut others = attempts.collect::<FuturesUnordered<_>>().filter_map(ready);
-        let deadline = Instant::now() + NEARBY_NODE_TIMEOUT;
-        while release.is_outdated()
-            && let Ok(Some((other_release, other))) = timeout_at(deadline, others.next()).await
-        {
-            if other_release > release {
-                (release, client) = (other_release, other);
-            }
-        }
-        Ok(client)
+        let found = Box::pin(newer_node::search(&mut client, caller, Extent::Brief)).await?;
+        Ok(found.newest.unwrap_or(client))
+    }
+
+    /// Connects a command that shows the reports of all nodes. See [`connect_to_newest`](Self::connect_to_newest).
+    pub(crate) async fn connect_for_reports(&self) -> anyhow::Result<ControlClient> {
+        Box::pin(self.connect_to_newest(&identity::client_identity(&self.identity)?)).await
     }
 
     /// Connects directly to a node that the connected node does not know. Returns `None` if `--node` was
@@ -144,7 +130,7 @@ impl Target {
         lost: ControlError,
         output: OutputFormat,
     ) -> anyhow::Result<ControlClient> {
-        self.reconnect_with(Box::pin(self.connect()), lost, output).await
+        self.reconnect_with(self.connect_for_reports(), lost, output).await
     }
 
     async fn reconnect_with(

@@ -34,7 +34,7 @@ pub(crate) struct Args {
 /// # Errors
 /// No node responds, or no node has retained the trace.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let mut client = args.target.connect().await?;
+    let mut client = args.target.connect_for_reports().await?;
     let spans = retained::spans(&mut client, &args.id, output).await;
     client.close().await;
     let spans = spans?;

@@ -19,6 +19,7 @@ use qmesh_terminal::{
 use crate::{
     commands::state::instances::{Instances, MeshTarget},
     connect::identity::client_identity,
+    parse::names,
 };
 
 /// The services of a backup.
@@ -27,6 +28,8 @@ pub(super) struct Inventory {
     servers: BTreeMap<String, String>,
     /// Lists the services of the last backup.
     file: PathBuf,
+    /// The nodes that could not be asked which services they remember.
+    unasked: BTreeSet<String>,
 }
 
 impl Inventory {
@@ -37,12 +40,15 @@ impl Inventory {
             Some(cert) => cert.with_file_name(name),
             None => flags.data_dir.path.join(name),
         };
-        Ok(Self { servers, file })
+        Ok(Self { servers, file, unasked: BTreeSet::new() })
     }
 
     /// Fails if the mesh or the last backup has had another service, unless `--without` names its node.
-    pub(super) async fn check(&self, instances: &mut Instances, mesh: &MeshTarget) -> anyhow::Result<()> {
-        let abouts = instances.entry.abouts().await?.into_values().flatten();
+    pub(super) async fn check(&mut self, instances: &mut Instances, mesh: &MeshTarget) -> anyhow::Result<()> {
+        let reports = instances.newest().await?.abouts().await?;
+        self.unasked.extend(reports.iter().filter(|(_, about)| about.is_err()).map(|(node, _)| node.clone()));
+        self.unasked.extend(instances.nodes_of_unknown_release().iter().cloned());
+        let abouts = reports.into_values().flatten();
         let mut missing = BTreeMap::<_, BTreeSet<_>>::new();
         for (service, node) in abouts.flat_map(|about| about.absent_stores).chain(self.last()?) {
             missing.entry(service).or_default().insert(node);
@@ -59,6 +65,17 @@ impl Inventory {
              doctor --forget {node}`"
         );
         Err(Problem::new(Exit::NotSent, what).hint(hint).into())
+    }
+
+    /// Names the nodes that [`check`](Self::check) could not ask. They serve no data, so the backup goes on without them.
+    pub(super) fn warn_of_unasked_nodes(&self) {
+        if !self.unasked.is_empty() {
+            tracing::warn!(
+                target: "qmesh::cli",
+                "{} could not be asked whether a node with data has shut down; check that the backup has every service",
+                names::join(self.unasked.iter().map(String::as_str))
+            );
+        }
     }
 
     fn last(&self) -> Result<BTreeMap<String, String>, Problem> {

@@ -115,7 +115,10 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         written.map_err(|error| with_hint(error, "no backup was written"))?;
     persist_directory(temporary, &args.directory)
         .with_context(|| format!("{} cannot be written", text::path(&args.directory)))?;
-    inventory.iter().for_each(Inventory::remember);
+    if let Some(inventory) = inventory {
+        inventory.remember();
+        inventory.warn_of_unasked_nodes();
+    }
     let (mut facts, held_ms) = (json!(manifest), u64::try_from(held.as_millis())?);
     facts["held_ms"] = held_ms.into();
     report(&facts, &manifest.summary("saved"), output)?;
@@ -158,7 +161,7 @@ async fn write(args: &Args, directory: &Path, output: OutputFormat) -> anyhow::R
     };
     let mut unsaved_policy = None;
     if args.services.is_empty() {
-        unsaved_policy = Box::pin(policy::save(&mut instances.entry, directory, &mut manifest)).await?;
+        unsaved_policy = Box::pin(policy::save(instances.newest().await?, directory, &mut manifest)).await?;
     }
     let mut files = Vec::new();
     for service in instances.services.keys() {
@@ -204,7 +207,7 @@ async fn connect(args: &Args) -> anyhow::Result<(Instances, bool, Option<Invento
     let (has_mailboxes, is_empty) = (servers.contains_key(mailbox::SERVICE), servers.is_empty());
     // The export of the mailboxes checks their instances itself.
     instances.require_all_stores(|service| !has_mailboxes || service != mailbox::SERVICE).await?;
-    let inventory = Inventory::new(&args.mesh, servers)?;
+    let mut inventory = Inventory::new(&args.mesh, servers)?;
     inventory.check(&mut instances, &args.mesh).await?;
     anyhow::ensure!(!is_empty, Problem::new(Exit::NotSent, "no node serves mailboxes or a durable service"));
     Ok((instances, has_mailboxes, Some(inventory)))

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use futures_util::future::join_all;
-use qmesh::{About, ControlClient, ServiceInfo, durable::STATE_PREFIX};
+use qmesh::{About, ControlClient, ControlError, ServiceInfo, durable::STATE_PREFIX};
 use qmesh_services::mailbox;
 use qmesh_terminal::{
     exit::{Exit, Problem},
@@ -17,7 +17,11 @@ use super::{
     print::report,
 };
 use crate::{
-    connect::{self, Target, identity::client_identity},
+    connect::{
+        self, Target,
+        identity::{NamedIdentity, client_identity},
+        newer_node::{self, Extent, Found},
+    },
     stock_calls::{TIMEOUTS, serving_nodes},
 };
 
@@ -51,6 +55,9 @@ pub(crate) struct Instances {
     pub(crate) services: BTreeMap<String, Vec<String>>,
     /// By node.
     connections: BTreeMap<String, Connection>,
+    caller: NamedIdentity,
+    /// The search for a node that is newer than `entry`, once a command has needed one.
+    search: Option<Found>,
 }
 
 pub(super) async fn pause(args: PauseArgs, is_paused: bool, output: OutputFormat) -> anyhow::Result<()> {
@@ -77,8 +84,9 @@ impl Instances {
     /// Connects to the instances of these services, or of all durable services.
     pub(crate) async fn connect(target: &Target, wanted: Option<&[String]>) -> anyhow::Result<Self> {
         let caller = client_identity(&target.identity)?;
-        let entry = Box::pin(target.connect_to_newest(&caller)).await?;
-        let mut this = Self { entry, services: BTreeMap::new(), connections: BTreeMap::new() };
+        let entry = Box::pin(target.connect_as(&caller)).await?;
+        let mut this =
+            Self { entry, services: BTreeMap::new(), connections: BTreeMap::new(), caller, search: None };
         let served = this.entry.services().await?;
         let all =
             served.iter().filter_map(|service| Some(service.name.strip_prefix(STATE_PREFIX)?.to_owned()));
@@ -90,7 +98,8 @@ impl Instances {
             };
             for node in nodes {
                 if !this.connections.contains_key(&node) {
-                    let client = Box::pin(connect::to_node_known_by(&mut this.entry, &caller, &node)).await?;
+                    let client =
+                        Box::pin(connect::to_node_known_by(&mut this.entry, &this.caller, &node)).await?;
                     this.connections.insert(node.clone(), Connection { client, admin: admin.clone() });
                 }
                 let methods = this.at(&service, &node).client.methods(&admin, TIMEOUTS.answer).await?;
@@ -109,6 +118,21 @@ impl Instances {
         Ok(this)
     }
 
+    /// The node to ask for the policy and for the reports of others. A part that an older node drops could hide a
+    /// missing store, so this searches all nodes, even if the user has named one.
+    pub(crate) async fn newest(&mut self) -> Result<&mut ControlClient, ControlError> {
+        let found = match self.search.take() {
+            Some(found) => found,
+            None => Box::pin(newer_node::search(&mut self.entry, &self.caller, Extent::AllNodes)).await?,
+        };
+        Ok(self.search.insert(found).newest.as_mut().unwrap_or(&mut self.entry))
+    }
+
+    /// The nodes that [`newest`](Self::newest) could not reach, if it has found only outdated ones.
+    pub(crate) fn nodes_of_unknown_release(&self) -> &[String] {
+        self.search.as_ref().map_or(&[], |found| &found.unreachable)
+    }
+
     /// Fails if a node with one of the covered services has stopped responding. It may still write to a shared
     /// store, or have the only copy of its data. `remedy` says how to go on without a node.
     pub(crate) async fn require_all_nodes(
@@ -117,7 +141,10 @@ impl Instances {
         is_covered: impl Fn(&str) -> bool,
         remedy: impl Fn(&str) -> String,
     ) -> anyhow::Result<()> {
-        for node in self.entry.about().await?.gone {
+        // Nodes before 0.1.2 soon forget a dead node, and do not pass it on to those that start later.
+        let mut dead = self.entry.about().await?.gone;
+        dead.extend(self.newest().await?.about().await?.gone);
+        for node in dead {
             if let Some(service) = node.services.iter().find(|service| is_covered(service))
                 && !without.contains(&node.name)
             {
@@ -136,7 +163,7 @@ impl Instances {
         &mut self,
         is_covered: impl Fn(&str) -> bool,
     ) -> anyhow::Result<()> {
-        for (node, about) in self.entry.abouts().await? {
+        for (node, about) in self.newest().await?.abouts().await? {
             // The directory still has the services of a node that does not answer.
             let mut services = about.iter().flat_map(About::services_with_stores);
             if let Some(service) = services.find(|it| is_covered(it) && !self.services.contains_key(*it)) {
@@ -201,7 +228,8 @@ impl Instances {
     }
 
     pub(crate) async fn close(self) {
-        let clients = self.connections.into_values().map(|it| it.client).chain([self.entry]);
+        let newest = self.search.and_then(|found| found.newest);
+        let clients = self.connections.into_values().map(|it| it.client).chain([self.entry]).chain(newest);
         join_all(clients.map(ControlClient::close)).await;
     }
 }
