@@ -1,6 +1,7 @@
 //! Control queries about a mesh, sent by control clients and consoles to a node, and by nodes to each other.
 
 pub(crate) mod about;
+pub(crate) mod backup_check;
 pub(crate) mod canaries;
 pub(crate) mod certificates;
 pub(crate) mod changes;

@@ -24,7 +24,7 @@ mod traces;
 mod traffic;
 mod waterfall;
 
-pub use about::{About, RefusedInfo, UnreachableInfo, UnsavedEntities, Warning};
+pub use about::{About, BackupCheck, RefusedInfo, UnreachableInfo, UnsavedEntities, Warning};
 pub(crate) use about::{Departure, HungHandler, RestartLoop};
 pub use actors::ActorRow;
 pub use certificates::{CertificateReport, IssuedInfo, IssuerReport};

@@ -58,6 +58,11 @@ prints() {
     fi
 }
 
+# Whether the release in `old` has a command: old_has COMMAND
+old_has() {
+    "${old:?}" "$1" --help >/dev/null 2>&1
+}
+
 # stop_jobs SIGNAL
 stop_jobs() {
     # shellcheck disable=SC2046

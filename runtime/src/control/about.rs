@@ -110,7 +110,6 @@ impl NodeInner {
             unusable_stores: self.unusable_stores(),
             rolled_back_stores: self.rolled_back_stores(),
             asynchronous_stores: self.asynchronous_stores(),
-            absent_stores: self.diagnostics().store_servers.lock().absent(&snapshot),
             policy: Some(policy::of_node(self)),
             lockout: self.lockout_warning(),
             dropped_packets: self.dropped_packets_warning(),

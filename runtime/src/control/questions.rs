@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::{
     call::{Failure, Reason},
     control::{
-        canaries, certificates, history, life, logs,
+        backup_check, canaries, certificates, history, life, logs,
         older_traces::{self, OlderSearch},
         policy, probe,
         query::{Answer, Query},
@@ -75,6 +75,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             let recorder = node.telemetry().recorder();
             Answer::Traces(recorder.map(|recorder| recorder.traces(&filter, &may_read)).unwrap_or_default())
         }
+        Query::Trace { trace } if trace == backup_check::RESERVED_TRACE_ID => backup_check::answer(node),
         Query::Trace { trace } => Answer::Spans(node.telemetry().spans(&trace, &may_read)),
         Query::Logs { filter, after, .. } => logs::answer(node, &filter, after),
         Query::Dependencies => {

@@ -151,10 +151,6 @@ pub struct About {
     /// The services whose stores have standbys that may lack confirmed writes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) asynchronous_stores: BTreeSet<String>,
-    /// The services with stored data that the node has seen, and that no node serves now. Each has the name of the
-    /// node that served it last, until that is [forgotten](crate::Node::forget).
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub absent_stores: BTreeMap<String, String>,
     /// The node's traffic policy. `None` if its version does not support policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) policy: Option<NodePolicy>,
@@ -218,6 +214,20 @@ impl About {
         let refusal = self.unreachable.iter().find(|other| other.refused == Some(true))?;
         self.sessions.is_empty().then_some(&refusal.why)
     }
+}
+
+/// What a node knows of the data that a backup of the whole mesh should have. Empty for a node before 0.1.4.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct BackupCheck {
+    /// The services with stored data that no node serves now, each with the node that served it last, until that is
+    /// [forgotten](crate::Node::forget).
+    pub absent_stores: BTreeMap<String, String>,
+    /// The node's own services whose stores are unusable. The directory may never have had them.
+    pub unusable_stores: Vec<String>,
+    /// As [`About::policy_number`].
+    pub policy_number: u64,
 }
 
 /// An incarnation of a node that left gracefully, or was replaced or forgotten. Its absence is not a fault.

@@ -95,8 +95,8 @@ impl Target {
         if self.node.is_some() {
             return Ok(client);
         }
-        let found = Box::pin(newer_node::search(&mut client, caller, Extent::Brief)).await?;
-        Ok(found.newest.unwrap_or(client))
+        let newer = Box::pin(newer_node::search(&mut client, caller, Extent::Brief)).await?;
+        Ok(newer.unwrap_or(client))
     }
 
     /// Connects a command that shows the reports of all nodes. See [`connect_to_newest`](Self::connect_to_newest).

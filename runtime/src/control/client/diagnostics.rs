@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     call::Failure,
     control::{
+        backup_check,
         client::{ControlClient, ControlError, REPLY_TIMEOUT},
         diagnosis::{self, Source},
         history,
@@ -16,7 +17,7 @@ use crate::{
     },
     events::Happened,
     report::{
-        About, CertificateReport, Diagnosis, LogFilter, LogPage,
+        About, BackupCheck, CertificateReport, Diagnosis, LogFilter, LogPage,
         history::{History, HistoryQuery, HistoryRequest},
     },
     time::{
@@ -84,6 +85,16 @@ impl ControlClient {
     /// [`ControlError::NoAnswer`].
     pub async fn abouts(&mut self) -> Result<BTreeMap<String, Result<About, Failure>>, ControlError> {
         self.everywhere(Query::About, REPLY_TIMEOUT, extract!(Answer::About(about) => *about)).await
+    }
+
+    /// Returns what each node expects of a backup, or its failure, by node name. The connected node may be of any release.
+    ///
+    /// # Errors
+    /// [`ControlError::NoAnswer`].
+    pub async fn backup_checks(
+        &mut self,
+    ) -> Result<BTreeMap<String, Result<BackupCheck, Failure>>, ControlError> {
+        self.everywhere(backup_check::query(), REPLY_TIMEOUT, backup_check::read).await
     }
 
     /// Returns up to `max` of the node's events after the given sequence number, oldest first. 0 selects all

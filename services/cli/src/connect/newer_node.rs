@@ -22,16 +22,8 @@ pub(crate) enum Extent {
     AllNodes,
 }
 
-/// The result of a search.
-#[derive(Default)]
-pub(crate) struct Found {
-    /// The newest node that has answered, if it is newer than the connected one.
-    pub(crate) newest: Option<ControlClient>,
-    /// The nodes that could not be asked. Empty if a node is as new as this command.
-    pub(crate) unreachable: Vec<String>,
-}
-
-/// Searches the directory of `connected`, and stops at the first node that is as new as this command.
+/// Returns the newest node that answers, if it is newer than `connected`. The search stops at the first node that is as
+/// new as this command.
 ///
 /// # Errors
 /// `connected` does not answer.
@@ -39,10 +31,10 @@ pub(crate) async fn search(
     connected: &mut ControlClient,
     caller: &NamedIdentity,
     extent: Extent,
-) -> Result<Found, ControlError> {
+) -> Result<Option<ControlClient>, ControlError> {
     let mut release = Release::of(&connected.about().await?);
     if !release.is_outdated() {
-        return Ok(Found::default());
+        return Ok(None);
     }
     let nodes = candidates(connected.nodes().await?, connected.node(), extent);
     let attempts = stream::iter(nodes).map(|node| ask(caller, node)).buffer_unordered(ATTEMPTS_MAX);
@@ -52,18 +44,15 @@ pub(crate) async fn search(
             Extent::AllNodes => pending().await,
         }
     }));
-    let mut found = Found::default();
+    let mut newest = None;
     while let Some(answer) = answers.next().await {
         match answer {
-            Ok((newer, client)) if !newer.is_outdated() => {
-                return Ok(Found { newest: Some(client), unreachable: Vec::new() });
-            }
-            Ok((newer, client)) if newer > release => (release, found.newest) = (newer, Some(client)),
-            Ok(_not_newer) => {}
-            Err(node) => found.unreachable.push(node),
+            Some((newer, client)) if !newer.is_outdated() => return Ok(Some(client)),
+            Some((newer, client)) if newer > release => (release, newest) = (newer, Some(client)),
+            _not_newer => {}
         }
     }
-    Ok(found)
+    Ok(newest)
 }
 
 /// The nodes to ask, in order. An upgrade restarts a node, and its incarnation is the time of its start.
@@ -76,16 +65,16 @@ fn candidates(mut nodes: Vec<NodeInfo>, connected: &str, extent: Extent) -> Vec<
     nodes
 }
 
-/// Returns the node's release and the connection to it, or else its name.
-async fn ask(caller: &NamedIdentity, node: NodeInfo) -> Result<(Release, ControlClient), String> {
+/// Returns the node's release and the connection to it, if it answers.
+async fn ask(caller: &NamedIdentity, node: NodeInfo) -> Option<(Release, ControlClient)> {
     let asking = async {
         let mut client = connect_to_known(caller, &node, &node.name).await?;
         anyhow::Ok((Release::of(&client.about().await?), client))
     };
-    Box::pin(asking).await.map_err(|error| {
+    let log = |error: &anyhow::Error| {
         tracing::debug!(target: "qmesh::cli", %error, "the version of {} is unknown", node.name);
-        node.name
-    })
+    };
+    Box::pin(asking).await.inspect_err(log).ok()
 }
 
 #[cfg(test)]

@@ -66,6 +66,41 @@ async fn a_backup_fails_without_a_node_that_has_shut_down() {
 }
 
 #[tokio::test]
+async fn a_node_learns_of_a_missing_store_from_those_that_ran_before_it() {
+    let host = Host::new();
+    let first = host.start(&["serve", "echo.Echo", "--name", "first"]).await;
+    let mail = host.start(&["mailbox", "serve", "--name", "mail"]).await;
+    wait_for_nodes(&host, "mailbox.Mailbox", "first", 1).await;
+    stop(mail).await;
+    wait_for_nodes(&host, "mailbox.Mailbox", "first", 0).await;
+    let _maps = start_maps(&host).await;
+    wait_for_nodes(&host, "echo.Echo", "maps", 1).await;
+    stop(first).await;
+    assert_names(&host.run(&["backup", "monday"]).await, "mail served mailbox.Mailbox");
+
+    host.json(&["doctor", "--forget", "mail"]).await;
+    host.json(&["backup", "monday", "--require-all-nodes"]).await;
+    let named = host.run(&["backup", "tuesday", "replica.MapOwner", "--require-all-nodes"]).await;
+    assert_names(&named, "cannot be used with");
+}
+
+#[tokio::test]
+async fn a_retired_service_does_not_fail_backups_after_a_rolling_restart() {
+    let host = Host::new();
+    let first = host.start(&["serve", "echo.Echo", "--name", "first"]).await;
+    let second = host.start(&["mailbox", "serve", "--name", "second"]).await;
+    wait_for_nodes(&host, "mailbox.Mailbox", "first", 1).await;
+    stop(second).await;
+    wait_for_nodes(&host, "mailbox.Mailbox", "first", 0).await;
+    let _maps = start_maps(&host).await;
+    let _second = host.start(&["serve", "clock.Clock", "--name", "second"]).await;
+    wait_for_nodes(&host, "clock.Clock", "maps", 1).await;
+    wait_for_nodes(&host, "echo.Echo", "second", 1).await;
+    stop(first).await;
+    host.json(&["backup", "monday"]).await;
+}
+
+#[tokio::test]
 async fn the_list_of_the_last_backup_is_read_in_format_1() {
     let host = Host::new();
     let _maps = start_maps(&host).await;

@@ -1,7 +1,7 @@
 //! Keeps a backup of the whole mesh from omitting a service whose node has shut down.
 //!
-//! The nodes remember who has served what, until they restart. So the operator's directory also remembers what its last
-//! backup had.
+//! The nodes remember who has served what, until all of them stop. So the operator's directory also remembers what its
+//! last backup had.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,16 +10,20 @@ use std::{
     path::PathBuf,
 };
 
-use qmesh::files::{self, Access};
+use qmesh::{
+    ControlClient,
+    files::{self, Access},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     text,
 };
 
 use crate::{
-    commands::state::instances::{Instances, MeshTarget},
+    commands::state::instances::{Instances, MeshTarget, unusable_store},
     connect::identity::client_identity,
     parse::names,
+    release::Release,
 };
 
 /// The services of a backup.
@@ -30,6 +34,8 @@ pub(super) struct Inventory {
     file: PathBuf,
     /// The nodes that could not be asked which services they remember.
     unasked: BTreeSet<String>,
+    /// The highest policy number among the upgraded nodes, and a node that has it.
+    newest_policy: Option<(u64, String)>,
 }
 
 impl Inventory {
@@ -40,17 +46,32 @@ impl Inventory {
             Some(cert) => cert.with_file_name(name),
             None => flags.data_dir.path.join(name),
         };
-        Ok(Self { servers, file, unasked: BTreeSet::new() })
+        Ok(Self { servers, file, unasked: BTreeSet::new(), newest_policy: None })
     }
 
     /// Fails if the mesh or the last backup has had another service, unless `--without` names its node.
     pub(super) async fn check(&mut self, instances: &mut Instances, mesh: &MeshTarget) -> anyhow::Result<()> {
-        let reports = instances.newest().await?.abouts().await?;
-        self.unasked.extend(reports.iter().filter(|(_, about)| about.is_err()).map(|(node, _)| node.clone()));
-        self.unasked.extend(instances.nodes_of_unknown_release().iter().cloned());
-        let abouts = reports.into_values().flatten();
+        let mut known = Vec::from_iter(self.last()?);
+        for (node, check) in instances.newest().await?.backup_checks().await? {
+            match check {
+                Ok(check) => {
+                    if let Some(service) =
+                        check.unusable_stores.iter().find(|it| !self.servers.contains_key(*it))
+                    {
+                        return Err(unusable_store(service, &node).into());
+                    }
+                    known.extend(check.absent_stores);
+                    self.newest_policy = self.newest_policy.take().max(Some((check.policy_number, node)));
+                }
+                Err(_) if mesh.without.contains(&node) => {}
+                Err(failure) => {
+                    tracing::debug!(target: "qmesh::cli", %failure, "{node} could not be asked");
+                    self.unasked.insert(node);
+                }
+            }
+        }
         let mut missing = BTreeMap::<_, BTreeSet<_>>::new();
-        for (service, node) in abouts.flat_map(|about| about.absent_stores).chain(self.last()?) {
+        for (service, node) in known {
             missing.entry(service).or_default().insert(node);
         }
         missing.retain(|service, nodes| {
@@ -61,10 +82,24 @@ impl Inventory {
             Vec::from_iter(missing.iter().filter(|(_, it)| it.contains(node)).map(|(it, _)| &**it));
         let what = format!("{node} served {}, which no node serves now", services.join(", "));
         let hint = format!(
-            "start it; or to go on without that data, add `--without {node}`, and if it is gone for good, run `qmesh \
+            "start it; or to go on without that data, add `--without {node}`, and if the data is gone for good, run `qmesh \
              doctor --forget {node}`"
         );
         Err(Problem::new(Exit::NotSent, what).hint(hint).into())
+    }
+
+    /// Fails if [`check`](Self::check) could not ask a node. That includes those that have been declared dead.
+    pub(super) async fn require_all_answers(
+        &mut self,
+        instances: &mut Instances,
+        mesh: &MeshTarget,
+    ) -> anyhow::Result<()> {
+        let dead = instances.dead_nodes().await?.into_iter().map(|node| node.name);
+        self.unasked.extend(dead.filter(|node| !mesh.without.contains(node)));
+        let Some(node) = self.unasked.first() else { return Ok(()) };
+        let hint =
+            format!("`qmesh doctor` says why; to go on without its answer, {}", MeshTarget::remedy(node));
+        Err(Problem::new(Exit::NotSent, self.describe_unasked_nodes()).hint(hint).into())
     }
 
     /// Names the nodes that [`check`](Self::check) could not ask. They serve no data, so the backup goes on without them.
@@ -72,10 +107,28 @@ impl Inventory {
         if !self.unasked.is_empty() {
             tracing::warn!(
                 target: "qmesh::cli",
-                "{} could not be asked whether a node with data has shut down; check that the backup has every service",
-                names::join(self.unasked.iter().map(String::as_str))
+                "{}; check that the backup has every service, or add `--require-all-nodes` to fail instead",
+                self.describe_unasked_nodes()
             );
         }
+    }
+
+    fn describe_unasked_nodes(&self) -> String {
+        let nodes = names::join(self.unasked.iter().map(String::as_str));
+        format!("{nodes} could not be asked whether a node with data has shut down")
+    }
+
+    /// Says what the policy of `source` lacks, if that node is too old to have the newest one.
+    pub(super) async fn check_policy(&self, source: &mut ControlClient) -> anyhow::Result<Option<String>> {
+        let about = source.about().await?;
+        let known = about.policy_number().unwrap_or_default();
+        Ok(match &self.newest_policy {
+            Some((number, node)) if *number > known && Release::of(&about).is_outdated() => Some(format!(
+                "the newest policy: {node} has it, but this command reaches only older nodes, such as {}",
+                about.node
+            )),
+            _ => None,
+        })
     }
 
     fn last(&self) -> Result<BTreeMap<String, String>, Problem> {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context as _;
-use qmesh::{durable::STATE_PREFIX, policy::ChangeError};
+use qmesh::durable::STATE_PREFIX;
 use qmesh_services::mailbox::{
     self,
     backup::{__cli::Spool, BackupError, Backups, Contents},
@@ -72,6 +72,9 @@ pub(crate) struct Args {
     /// Fail instead of delaying durable calls for longer than this. They wait while the snapshots start (default: 5s).
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
     hold_max: Option<Duration>,
+    /// Fail if any node does not answer, even one without data. It may be the only one that knows of a missing service.
+    #[arg(long, conflicts_with = "services")]
+    require_all_nodes: bool,
     #[command(flatten)]
     mesh: MeshTarget,
 }
@@ -80,8 +83,8 @@ pub(crate) struct Args {
 struct Written {
     manifest: Manifest,
     damaged_messages: u64,
-    /// Why the backup lacks the state of the policy.
-    unsaved_policy: Option<ChangeError>,
+    /// What the backup lacks of the policy, and why.
+    unsaved_policy: Option<String>,
     held: Duration,
     /// `None` if the command names its services.
     inventory: Option<Inventory>,
@@ -130,10 +133,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     }
     anyhow::ensure!(damaged_messages == 0, Problem::new(Exit::Failed, describe_damage(damaged_messages)));
     manifest.services.values().try_for_each(check_for_damage)?;
-    if let Some(why) = unsaved_policy {
-        let what =
-            format!("the backup is written, but lacks the policy's drains, rollouts and aborts: {why}");
-        return Err(Problem::new(Exit::Failed, what).into());
+    if let Some(part) = unsaved_policy {
+        return Err(Problem::new(Exit::Failed, format!("the backup is written, but lacks {part}")).into());
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -160,8 +161,12 @@ async fn write(args: &Args, directory: &Path, output: OutputFormat) -> anyhow::R
         policy_checksum: None,
     };
     let mut unsaved_policy = None;
-    if args.services.is_empty() {
-        unsaved_policy = Box::pin(policy::save(instances.newest().await?, directory, &mut manifest)).await?;
+    if let Some(inventory) = &inventory {
+        let source = instances.newest().await?;
+        let outdated = Box::pin(inventory.check_policy(source)).await?;
+        let why = Box::pin(policy::save(source, directory, &mut manifest)).await?;
+        unsaved_policy =
+            outdated.or_else(|| why.map(|why| format!("the policy's drains, rollouts and aborts: {why}")));
     }
     let mut files = Vec::new();
     for service in instances.services.keys() {
@@ -209,6 +214,9 @@ async fn connect(args: &Args) -> anyhow::Result<(Instances, bool, Option<Invento
     instances.require_all_stores(|service| !has_mailboxes || service != mailbox::SERVICE).await?;
     let mut inventory = Inventory::new(&args.mesh, servers)?;
     inventory.check(&mut instances, &args.mesh).await?;
+    if args.require_all_nodes {
+        inventory.require_all_answers(&mut instances, &args.mesh).await?;
+    }
     anyhow::ensure!(!is_empty, Problem::new(Exit::NotSent, "no node serves mailboxes or a durable service"));
     Ok((instances, has_mailboxes, Some(inventory)))
 }

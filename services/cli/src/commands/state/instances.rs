@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use futures_util::future::join_all;
-use qmesh::{About, ControlClient, ControlError, ServiceInfo, durable::STATE_PREFIX};
+use qmesh::{About, ControlClient, ControlError, NodeInfo, ServiceInfo, durable::STATE_PREFIX};
 use qmesh_services::mailbox;
 use qmesh_terminal::{
     exit::{Exit, Problem},
@@ -20,7 +20,7 @@ use crate::{
     connect::{
         self, Target,
         identity::{NamedIdentity, client_identity},
-        newer_node::{self, Extent, Found},
+        newer_node::{self, Extent},
     },
     stock_calls::{TIMEOUTS, serving_nodes},
 };
@@ -56,8 +56,10 @@ pub(crate) struct Instances {
     /// By node.
     connections: BTreeMap<String, Connection>,
     caller: NamedIdentity,
-    /// The search for a node that is newer than `entry`, once a command has needed one.
-    search: Option<Found>,
+    /// Whether a command has needed the [`newest`](Self::newest) node.
+    has_searched: bool,
+    /// The result of that search, if it is newer than `entry`.
+    newer: Option<ControlClient>,
 }
 
 pub(super) async fn pause(args: PauseArgs, is_paused: bool, output: OutputFormat) -> anyhow::Result<()> {
@@ -73,6 +75,12 @@ pub(super) async fn pause(args: PauseArgs, is_paused: bool, output: OutputFormat
     report(&json!({ done: names }), &format!("{done} {}", names.join(", ")), output)
 }
 
+/// The error of a command that needs all stores.
+pub(crate) fn unusable_store(service: &str, node: &str) -> Problem {
+    Problem::new(Exit::NotSent, format!("the store of {service} on {node} is not usable"))
+        .hint("`qmesh doctor` says why; to go on without it, name the other services")
+}
+
 impl MeshTarget {
     /// Says how a command with these flags goes on without a node.
     pub(crate) fn remedy(node: &str) -> String {
@@ -85,8 +93,8 @@ impl Instances {
     pub(crate) async fn connect(target: &Target, wanted: Option<&[String]>) -> anyhow::Result<Self> {
         let caller = client_identity(&target.identity)?;
         let entry = Box::pin(target.connect_as(&caller)).await?;
-        let mut this =
-            Self { entry, services: BTreeMap::new(), connections: BTreeMap::new(), caller, search: None };
+        let (services, connections) = (BTreeMap::new(), BTreeMap::new());
+        let mut this = Self { entry, services, connections, caller, has_searched: false, newer: None };
         let served = this.entry.services().await?;
         let all =
             served.iter().filter_map(|service| Some(service.name.strip_prefix(STATE_PREFIX)?.to_owned()));
@@ -118,19 +126,25 @@ impl Instances {
         Ok(this)
     }
 
-    /// The node to ask for the policy and for the reports of others. A part that an older node drops could hide a
-    /// missing store, so this searches all nodes, even if the user has named one.
+    /// The node to ask for the policy and for the reports of others. An older node may lack a part of
+    /// either, so this searches all nodes, even if the user has named one.
     pub(crate) async fn newest(&mut self) -> Result<&mut ControlClient, ControlError> {
-        let found = match self.search.take() {
-            Some(found) => found,
-            None => Box::pin(newer_node::search(&mut self.entry, &self.caller, Extent::AllNodes)).await?,
-        };
-        Ok(self.search.insert(found).newest.as_mut().unwrap_or(&mut self.entry))
+        if !self.has_searched {
+            self.newer =
+                Box::pin(newer_node::search(&mut self.entry, &self.caller, Extent::AllNodes)).await?;
+            self.has_searched = true;
+        }
+        Ok(self.newer.as_mut().unwrap_or(&mut self.entry))
     }
 
-    /// The nodes that [`newest`](Self::newest) could not reach, if it has found only outdated ones.
-    pub(crate) fn nodes_of_unknown_release(&self) -> &[String] {
-        self.search.as_ref().map_or(&[], |found| &found.unreachable)
+    /// The nodes that have stopped responding. One may be listed twice.
+    pub(crate) async fn dead_nodes(&mut self) -> Result<Vec<NodeInfo>, ControlError> {
+        let mut dead = self.newest().await?.about().await?.gone;
+        // Nodes before 0.1.2 soon forget a dead node, and do not pass it on to those that start later.
+        if self.newer.is_some() {
+            dead.extend(self.entry.about().await?.gone);
+        }
+        Ok(dead)
     }
 
     /// Fails if a node with one of the covered services has stopped responding. It may still write to a shared
@@ -141,10 +155,7 @@ impl Instances {
         is_covered: impl Fn(&str) -> bool,
         remedy: impl Fn(&str) -> String,
     ) -> anyhow::Result<()> {
-        // Nodes before 0.1.2 soon forget a dead node, and do not pass it on to those that start later.
-        let mut dead = self.entry.about().await?.gone;
-        dead.extend(self.newest().await?.about().await?.gone);
-        for node in dead {
+        for node in self.dead_nodes().await? {
             if let Some(service) = node.services.iter().find(|service| is_covered(service))
                 && !without.contains(&node.name)
             {
@@ -167,11 +178,7 @@ impl Instances {
             // The directory still has the services of a node that does not answer.
             let mut services = about.iter().flat_map(About::services_with_stores);
             if let Some(service) = services.find(|it| is_covered(it) && !self.services.contains_key(*it)) {
-                let problem =
-                    Problem::new(Exit::NotSent, format!("the store of {service} on {node} is not usable"));
-                return Err(problem
-                    .hint("`qmesh doctor` says why; to go on without it, name the other services")
-                    .into());
+                return Err(unusable_store(service, &node).into());
             }
         }
         Ok(())
@@ -228,8 +235,8 @@ impl Instances {
     }
 
     pub(crate) async fn close(self) {
-        let newest = self.search.and_then(|found| found.newest);
-        let clients = self.connections.into_values().map(|it| it.client).chain([self.entry]).chain(newest);
+        let clients =
+            self.connections.into_values().map(|it| it.client).chain([self.entry]).chain(self.newer);
         join_all(clients.map(ControlClient::close)).await;
     }
 }
