@@ -13,6 +13,7 @@ import pytest
 import qmesh
 from hypothesis import HealthCheck, settings
 from hypothesis.configuration import set_hypothesis_home_dir
+from qmesh import _blocking
 
 from e2e.languages.mesh import ProgramMesh, started
 from e2e.languages.programs import PATIENCE_SECONDS, STAGE
@@ -28,4 +29,6 @@ def mesh() -> Iterator[ProgramMesh]:
     """A mesh without OpenTelemetry, which this process calls as the node `tests`."""
     with started() as mesh:
         qmesh.configure(name="tests", data_dir=mesh.data_dir, call_timeout=f"{PATIENCE_SECONDS}s")
+        # The node would otherwise write to its data directory while that is removed.
+        mesh.stack.callback(_blocking.leave)
         yield mesh
