@@ -40,16 +40,6 @@ fn invalid_contracts_get_helpful_errors() {
     );
 }
 
-#[test]
-fn a_question_mark_on_a_call_compiles_or_names_its_feature() {
-    let output = compile(Path::new("tests/compile_fail/features/status_from_call.rs"));
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let has_feature = cfg!(feature = "status-from-call");
-    assert_eq!(output.status.success(), has_feature, "{stderr}");
-    let hints = stderr.matches("add qmesh's feature `status-from-call`").count();
-    assert_eq!(hints, if has_feature { 0 } else { 2 }, "{stderr}");
-}
-
 fn compile(case: &Path) -> Output {
     Command::new(RUSTC[0])
         .args(&RUSTC[1..])

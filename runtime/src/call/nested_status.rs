@@ -5,19 +5,8 @@ use crate::{
     contract::{CallError, Cause, Code, Failure, Status},
 };
 
-/// Enables the conversions for `?`. While it is not implemented, type inference ignores them, and the compiler's
-/// error names the feature. The lifetime makes an unsatisfied bound legal.
-#[diagnostic::on_unimplemented(
-    label = "add qmesh's feature `status-from-call`, or write `.map_err(Status::from_call)?`"
-)]
-trait FeatureStatusFromCall<'a> {}
-
-#[cfg(feature = "status-from-call")]
-impl FeatureStatusFromCall<'_> for Status {}
-
 impl Status {
-    /// Lets a handler pass on the error of a call: `stock.take(1).await.map_err(Status::from_call)?`. With the
-    /// feature `status-from-call`, `?` alone does this.
+    /// Lets a handler pass on the error of a call. `?` does the same: `stock.take(1).await?`.
     ///
     /// The other service's status is kept, also if it ends a stream. But `Unavailable` and a failed call become
     /// `Internal`, because the handler has run. External clients get only a summary of a failed call. So they
@@ -49,21 +38,13 @@ impl Status {
     }
 }
 
-/// Needs the feature `status-from-call`.
-impl From<Failure> for Status
-where
-    for<'a> Self: FeatureStatusFromCall<'a>,
-{
+impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
         Self::from_call(failure)
     }
 }
 
-/// Needs the feature `status-from-call`.
-impl From<CallError<Self>> for Status
-where
-    for<'a> Self: FeatureStatusFromCall<'a>,
-{
+impl From<CallError<Self>> for Status {
     fn from(error: CallError<Self>) -> Self {
         Self::from_call(error)
     }

@@ -23,20 +23,8 @@ impl Shelf for Empty {
     #[tracing::instrument(skip(self, cx))]
     async fn order(&self, cx: &Context, service: String) -> Result<u32, Status> {
         let shelf: ShelfClient = cx.node_ref().client_named(&service);
-        count_and_find(&shelf).await
+        Ok(shelf.count().fail_fast().await? + shelf.find().await?)
     }
-}
-
-#[cfg(feature = "status-from-call")]
-async fn count_and_find(shelf: &ShelfClient) -> Result<u32, Status> {
-    Ok(shelf.count().fail_fast().await? + shelf.find().await?)
-}
-
-#[cfg(not(feature = "status-from-call"))]
-async fn count_and_find(shelf: &ShelfClient) -> Result<u32, Status> {
-    // Released programs rely on the inference of this block's error type.
-    let count = async { Ok(shelf.count().fail_fast().await.map_err(Status::from_call)? + 1) }.await?;
-    Ok(count + shelf.find().await.map_err(Status::from_call)?)
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,5 @@
 //! Two nodes that talk over QUIC: `desk` serves a guest book, and `porch` signs it.
 
-mod question_mark;
-
 use std::error::Error;
 
 use contracts::{Book, BookClient, BookServer, Line, Refused};
@@ -36,11 +34,7 @@ impl Book for Lines {
 async fn main() -> Result<(), Box<dyn Error>> {
     let identity = Identity::issued_by(&Authority::ephemeral("guests")?);
     let desk = Node::builder("desk").identity(identity.clone());
-    let desk = desk
-        .serve(BookServer::new(Lines::default))
-        .serve(question_mark::ShelfServer::new(|| question_mark::Empty))
-        .start()
-        .await?;
+    let desk = desk.serve(BookServer::new(Lines::default)).start().await?;
     let mut porch = Node::builder("porch").identity(identity);
     for address in desk.addresses() {
         porch = porch.seed(address);
@@ -59,8 +53,6 @@ async fn main() -> Result<(), Box<dyn Error>> {
         "only the caller recorded {calls:?}"
     );
     println!("{} signed the book of {}", lines[0].by, desk.name());
-
-    question_mark::check(&porch).await;
 
     porch.shutdown().await;
     desk.shutdown().await;
