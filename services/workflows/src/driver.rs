@@ -148,7 +148,7 @@ impl Driver {
             return driver;
         }
         if !driver.follow_journal() && execution.inner.lock().history.journal.lacks_order() {
-            // A replay by cc31c7e8 may have continued the run in its own order.
+            // A replay by 0.1.3 may have continued the run in its own order.
             driver.discard_replay();
             let mut inner = execution.inner.lock();
             (inner.blocked, inner.order.is_by_branch) = (None, true);

@@ -64,8 +64,6 @@ const RECHECK_MIN: Duration = Duration::from_secs(5);
 const RECHECK_MAX: Duration = Duration::from_mins(5);
 /// How soon a run that needs a newer program is due again, by which time a newer instance should have its key.
 const YIELD_RECHECK: Duration = Duration::from_secs(1);
-/// How often a run of format 1 is activated while it waits for a permit, since commit cc31c7e8 does not sweep.
-const QUEUED_RECHECK: Duration = Duration::from_mins(1);
 
 /// The dependency of a workflow's server.
 pub(crate) struct Shared {
@@ -211,9 +209,7 @@ impl RunState {
         head.ignored = (cx.dependency::<Shared>().program.read_input)(&input).ok().map(|it| it.loss.count);
         head.revision += 1;
         (head.skipped, head.rejected_keys) = Default::default();
-        if !instances::any_needs_format_1(cx) {
-            head.convert_to_format_2();
-        }
+        head.convert_to_format_2();
         self.launch(cx, History { input, inbox, journal: Journal::default() });
     }
 
@@ -261,10 +257,9 @@ impl RunState {
             self.lease = value::later(now, LEASE);
         }
         let lease = is_working.then_some(if inner.is_stopping { now } else { self.lease });
-        let recheck = (head.is_queued && head.is_format_1()).then(|| value::later(now, QUEUED_RECHECK));
         // No timer is polled during a decision, so one that is due would fire again and again.
         let next_at = staged.summary.next_at.filter(|_| !inner.is_deciding);
-        let due = lease.into_iter().chain(next_at).chain(recheck).min();
+        let due = lease.into_iter().chain(next_at).min();
         let progress = staged.progress.take();
         let may_resume_early = is_working || !inner.failing.is_empty();
         drop(guard);

@@ -62,8 +62,7 @@ pub(crate) struct Head {
     pub(crate) inherited_untaken: BTreeMap<String, u32>,
 }
 
-/// The fingerprints of the input that has started a run. Their form is also the format of the run, so that commit
-/// cc31c7e8 cannot read a run of format 2, whose operations it would repeat with other ids.
+/// The fingerprints of the input that has started a run. Their form is also the format of the run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum FirstInput {

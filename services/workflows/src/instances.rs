@@ -7,12 +7,6 @@ pub(crate) fn companion(workflow: &str) -> String {
     format!("workflow.{workflow}")
 }
 
-/// Whether an instance runs commit cc31c7e8, which announces no version and reads only runs of format 1.
-pub(crate) fn any_needs_format_1(cx: &Context) -> bool {
-    let (companion, snapshot) = (companion(cx.service()), cx.node_ref().directory().snapshot());
-    snapshot.endpoints(&companion).iter().any(|record| version_of(record, &companion).is_none())
-}
-
 /// Hands this instance's runs to the instances with at least this version, if there is one.
 pub(crate) fn yield_to(cx: &Context, version: u32) -> bool {
     let companion = companion(cx.service());

@@ -122,7 +122,7 @@ impl Journal {
         })
     }
 
-    /// Whether commit cc31c7e8 has recorded the outcome of a branch, and so not its order.
+    /// Whether 0.1.3 has recorded the outcome of a branch, and so not its order.
     pub(crate) fn lacks_order(&self) -> bool {
         let needs_order = |it: &&Entry| it.branch.is_some() && it.is_awaited() && it.outcome.is_some();
         self.entries.iter().filter(needs_order).any(|entry| entry.order.is_none())

@@ -169,7 +169,7 @@ impl Operation<'_> {
                 self.update(|entry| entry.ignored = Some(loss.count));
                 Ok(())
             }
-            // Commit cc31c7e8 has recorded nothing. Only a step is known to have written its own type.
+            // 0.1.3 has recorded nothing. Only a step is known to have written its own type.
             (None, Kind::Step) => loss.check(0),
             (None, _) => Ok(()),
         }

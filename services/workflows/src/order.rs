@@ -8,7 +8,7 @@ use std::{
 /// The place of an outcome in that order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rank {
-    /// Commit cc31c7e8 has stored no order. It follows from the time of the outcome, and then from the number of the
+    /// 0.1.3 has stored no order. It follows from the time of the outcome, and then from the number of the
     /// entry that its branch has added next.
     Inferred {
         ended: u64,
@@ -23,7 +23,7 @@ pub(crate) struct Order {
     waiting: BTreeMap<usize, Waker>,
     unreleased: BTreeSet<(Rank, usize)>,
     released: BTreeSet<usize>,
-    /// Whether outcomes without a recorded order return at once, as in a replay by cc31c7e8.
+    /// Whether outcomes without a recorded order return at once, as in a replay by 0.1.3.
     pub(crate) is_by_branch: bool,
 }
 

@@ -6,7 +6,7 @@ use super::{RunState, Shared, report_to_parent, write_messages};
 use crate::{
     contract::{Parent, RunStatus, RunsClient},
     head::{Head, History},
-    ids, instances,
+    ids,
     journal::{self, Journal},
     resumption::{self, Point, Resumption},
     schedule, value,
@@ -63,10 +63,6 @@ impl RunState {
     }
 
     async fn reopen(&mut self, cx: &Context, mut head: Head, point: Point<'_>) -> Result<(), Status> {
-        if instances::any_needs_format_1(cx) {
-            let why = "an instance of the workflow could not read it; upgrade qmesh on all";
-            return Err(refusal(why.to_owned()));
-        }
         let rows = cx.rows().await.map_err(|failure| Status::new(Code::Unavailable, failure.detail()))?;
         let mut history = History::read(&head, &rows).map_err(|why| Status::new(Code::DataLoss, why))?;
         let Resumption {

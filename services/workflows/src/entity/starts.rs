@@ -13,7 +13,7 @@ use crate::{
     head::{FirstInput, Head, History, INPUT_ROW},
     ids,
     inbox::{Message, Source},
-    instances, limit,
+    limit,
     metrics::Counters,
     reading::Reading,
     schedule,
@@ -65,11 +65,7 @@ impl RunState {
                 Some(parent) => ids::child_nonce(parent, cx.service(), hash),
                 None => ids::nonce(now, node.random()),
             },
-            input: if instances::any_needs_format_1(cx) {
-                FirstInput::Format1(text)
-            } else {
-                FirstInput::Format2 { text, value: Some(hash) }
-            },
+            input: FirstInput::Format2 { text, value: Some(hash) },
             ignored: Some(loss.count),
             messages: inherited.signals.len(),
             inherited_untaken: inherited.untaken_signals,

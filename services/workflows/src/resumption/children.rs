@@ -6,7 +6,7 @@ use crate::{
     journal::{Entry, Journal, Kind, Outcome},
 };
 
-/// Follows the name of a child in the error of its start. Commit cc31c7e8 has stored it too.
+/// Follows the name of a child in the error of its start. 0.1.3 has stored it too.
 pub(crate) const NOT_STARTED: &str = "did not start";
 
 /// Whether an entry is a child whose run may exist.
@@ -34,7 +34,7 @@ pub(super) fn reopen(run: &str, head: &Head, number: usize, entry: &mut Entry) {
     }
 }
 
-/// Whether the code has chosen the id of a child. Commit cc31c7e8 has not recorded that.
+/// Whether the code has chosen the id of a child. 0.1.3 has not recorded that.
 pub(super) fn has_own_id(run: &str, entry: &Entry) -> bool {
     let looks_derived = |child: &str| {
         let after_run = child.strip_prefix(run).and_then(|rest| rest.split_once('/'));

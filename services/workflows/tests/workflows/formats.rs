@@ -49,7 +49,7 @@ fn a_run_of_format_1_resumes_with_the_ids_that_it_had() {
             assert!(end(&run).await.starts_with("1 ada parcel"));
             let used = BTreeSet::from_iter(site.notes.lock().clone());
             assert_eq!(Vec::from_iter(used), keys);
-            assert!(site.export("b").await.starts_with(r#"{"format":1,"#), "the release can still read it");
+            assert!(site.export("b").await.starts_with(r#"{"format":1,"#), "it keeps its format");
         });
     }
 }
