@@ -492,9 +492,7 @@ fn is_compiled(file: &str) -> bool {
     let (Some(stem), Some(directory)) = (path.file_stem(), path.parent()) else { return false };
     let stem = stem.to_string_lossy();
     let is_target_root = matches!(&*stem, "main" | "lib" | "build")
-        || ["tests", "examples", "benches", "bin", "fuzz_targets"]
-            .iter()
-            .any(|name| directory.ends_with(name));
+        || ["tests", "examples", "benches", "bin"].iter().any(|name| directory.ends_with(name));
     if is_target_root {
         return true;
     }

@@ -42,7 +42,7 @@ macro_rules! fuzz_test {
 /// A fuzz target and its memory limit.
 #[derive(Clone, Copy, Debug)]
 pub struct Target {
-    /// The name of the target, of its file in `fuzz/fuzz_targets` and of its directory in `fuzz/corpus`.
+    /// The name of the target's function, and of its directory in `fuzz/corpus`.
     pub name: &'static str,
     /// Runs the target, and returns its peak allocation in bytes. Panics if the decoder is wrong.
     pub measure: fn(&[u8]) -> u64,
@@ -64,28 +64,19 @@ const PREFIXES_MAX: usize = 300;
 /// `targets` and `fuzz/` do not have the same targets, or if cargo-fuzz would not run one of them.
 pub fn try_all(prefix: &str, targets: &[Target]) {
     assert_eq!(
-        target_files(prefix),
+        corpus_names(prefix),
         sorted_names(targets),
-        "the files of fuzz/fuzz_targets and the targets of this crate"
+        "the directories of fuzz/corpus and the targets of this crate"
     );
+    let program = fs::read_to_string(fuzz_path("src/main.rs")).expect("the fuzzer's source can be read");
     for target in targets {
-        target.check_files();
+        let is_listed = program.split([' ', ',', ';']).any(|word| word == target.name);
+        assert!(is_listed, "fuzz/src/main.rs does not list {}", target.name);
         target.run_inputs();
     }
 }
 
 impl Target {
-    /// Checks that the manifest of `fuzz/` lists the target, and that the target's file calls its function.
-    fn check_files(&self) {
-        let (name, file) = (self.name, format!("fuzz_targets/{}.rs", self.name));
-        let has = |file: &str, part: String| {
-            fs::read_to_string(fuzz_path(file)).is_ok_and(|text| text.replace('\r', "").contains(&part))
-        };
-        let is_listed = has("Cargo.toml", format!("name = \"{name}\"\npath = \"{file}\""));
-        assert!(is_listed, "fuzz/Cargo.toml has no [[bin]] for {file}");
-        assert!(has(&file, format!("::fuzzing::{name}(bytes))")), "fuzz/{file} does not call {name}");
-    }
-
     fn run_inputs(&self) {
         let (corpus, peak) = (corpus(self.name), Cell::new(0));
         for (file, bytes) in &corpus {
@@ -153,10 +144,10 @@ fn sorted_names(targets: &[Target]) -> Vec<String> {
     names
 }
 
-/// The targets in `fuzz/` whose names start with `prefix`.
-fn target_files(prefix: &str) -> Vec<String> {
-    let files = entries("fuzz_targets").into_iter();
-    let names = files.filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned()));
+/// The directories of `fuzz/corpus` whose names start with `prefix`.
+fn corpus_names(prefix: &str) -> Vec<String> {
+    let directories = entries("corpus").into_iter();
+    let names = directories.filter_map(|path| Some(path.file_name()?.to_string_lossy().into_owned()));
     names.filter(|name| name.starts_with(prefix)).collect()
 }
 

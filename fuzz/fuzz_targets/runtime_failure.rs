@@ -1,5 +1,0 @@
-//! See `qmesh::fuzzing::runtime_failure`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| qmesh::fuzzing::runtime_failure(bytes));

@@ -1,5 +1,0 @@
-//! See `qmesh_services::fuzzing::services_postgres`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| qmesh_services::fuzzing::services_postgres(bytes));

@@ -1,5 +1,0 @@
-//! See `qmesh_store::fuzzing::store_connection_string`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| qmesh_store::fuzzing::store_connection_string(bytes));

@@ -1,5 +1,0 @@
-//! See `qmesh_transport::fuzzing::transport_websocket`.
-
-#![no_main]
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| qmesh_transport::fuzzing::transport_websocket(bytes));
