@@ -42,7 +42,6 @@ pub use each::FromNode;
 pub use monitor::Monitor;
 pub use one_way::OneWay;
 pub(crate) use options::CallOptions;
-pub(crate) use outgoing::encoded::EncodedArguments;
 pub use outgoing::local_call::Make;
 pub(crate) use outgoing::reply_timeout::ReplyTimeout;
 pub(crate) use outgoing::stream_end::StreamEnd;

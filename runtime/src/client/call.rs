@@ -19,8 +19,8 @@ use crate::{
     __private::{CallResult, Forms, Returns},
     call::{Failure, Reason, output_gate},
     client::{
-        CallOptions, Choice, Client, DeferredCall, EncodedArguments, PeerEndpoint, Storable, StoredCall,
-        StoredResponse, deferred,
+        CallOptions, Choice, Client, DeferredCall, PeerEndpoint, Storable, StoredCall, StoredResponse,
+        deferred,
         invocation::Invocation,
         options::CallTerms,
         outgoing::{
@@ -215,13 +215,14 @@ where
     /// Continues in the retry loop, which can wait for an endpoint.
     #[cold]
     fn enter_retry_loop(&self, mut attempts: CallAttempts, arguments: &A) -> State<A, R> {
-        let (forms, encoded) = (self.forms, EncodedArguments::new(attempts.route.spec.codec, arguments));
+        let forms = self.forms;
+        let codec = attempts.route.spec.codec;
+        let encoded = attempts.route.encode(arguments);
         State::Boxed(Box::pin(async move {
-            let mut arguments = encoded.map_err(|failure| failure.after(attempts.last_failure.as_ref()))?;
-            let raw = attempts
-                .call(&mut arguments, &|codec, reply| answer::typed::<C, _>(forms.1, codec, reply))
-                .await?;
-            decode::<R>(forms, arguments.answer_codec(), &raw)
+            let arguments = encoded.map_err(|failure| failure.after(attempts.last_failure.as_ref()))?;
+            let classify = |codec, reply: &_| answer::typed::<C, _>(forms.1, codec, reply);
+            let raw = attempts.call(&arguments, &classify).await?;
+            decode::<R>(forms, codec, &raw)
         }))
     }
 
@@ -257,8 +258,8 @@ where
                     in_turn(turn, answer).await
                 }
                 turn => {
-                    let codec = turn.codec(&attempts);
-                    let encoded = EncodedArguments::new(codec, &arguments)?;
+                    let codec = attempts.route.spec.codec;
+                    let encoded = attempts.route.encode(&arguments)?;
                     let classify = |codec, reply: &_| answer::typed::<C, _>(forms.1, codec, reply);
                     let raw = turn.call_encoded(attempts, encoded, &classify).await?;
                     decode::<R>(forms, codec, &raw)
@@ -363,15 +364,15 @@ where
 
     /// Returns an encoded copy of the arguments of a sent call, if its method is idempotent.
     #[cold]
-    fn copy_arguments(&self) -> Option<EncodedArguments> {
+    fn copy_arguments(&self) -> Option<Bytes> {
         let State::Sent { arguments, terms, .. } = &self.state else { return None };
-        let codec = self.invocation.client.route().spec.codec;
-        C::METHODS.get(terms.method)?.idempotent.then(|| EncodedArguments::new(codec, arguments).ok())?
+        let route = self.invocation.client.route();
+        C::METHODS.get(terms.method)?.idempotent.then(|| route.encode(arguments).ok())?
     }
 
     /// Moves the sent attempt to the retry loop. `ended` is its result, if it has finished.
     #[cold]
-    fn resume(&mut self, mut arguments: EncodedArguments, ended: Option<AttemptResult>) {
+    fn resume(&mut self, arguments: Bytes, ended: Option<AttemptResult>) {
         let State::Sent { call, remote, terms, .. } = std::mem::replace(&mut self.state, State::Done) else {
             return;
         };
@@ -380,9 +381,8 @@ where
         let mut attempts = self.invocation.client.new_attempts(terms);
         self.state = State::Boxed(Box::pin(async move {
             let classify = |codec, reply: &_| answer::typed::<C, _>(forms.1, codec, reply);
-            let raw =
-                attempts.resume(SentAttempt { remote, codec, result }, &mut arguments, &classify).await?;
-            decode::<R>(forms, arguments.answer_codec(), &raw)
+            let raw = attempts.resume(SentAttempt { remote, result }, &arguments, &classify).await?;
+            decode::<R>(forms, codec, &raw)
         }));
     }
 

@@ -15,7 +15,7 @@ use crate::{
     __private::Never,
     call::{Failure, Reason, output_gate},
     client::{
-        CallOptions, Client, EncodedArguments, PeerEndpoint,
+        CallOptions, Client, PeerEndpoint,
         invocation::Invocation,
         outgoing::{
             calls::{ChannelCaller, SendMode, TrySend},
@@ -389,8 +389,8 @@ where
             }
             picked => client.new_attempts(terms).starting_at(picked),
         };
-        let mut encoded = EncodedArguments::new(client.route().spec.codec, &arguments)?;
-        Ok(Some(Box::pin(async move { attempts.send(&head, &mut encoded).await })))
+        let encoded = client.route().encode(&arguments)?;
+        Ok(Some(Box::pin(async move { attempts.send(&head, &encoded).await })))
     }
 
     /// Sends to the pinned endpoint, in order with the client's earlier calls and sends.
@@ -407,8 +407,8 @@ where
             let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
                 ReachedEndpoint::Local(local) if attempts.route.encodes_for(&local) => {
-                    let mut encoded = EncodedArguments::new(attempts.route.spec.codec, &arguments)?;
-                    attempts.call_local(&local, &mut encoded).await.map(drop)
+                    let encoded = attempts.route.encode(&arguments)?;
+                    attempts.call_local(&local, &encoded).await.map(drop)
                 }
                 ReachedEndpoint::Local(local) => {
                     let local = typed::<C>(local)?;

@@ -2,7 +2,6 @@
 
 pub(super) mod answer;
 pub(crate) mod calls;
-pub(super) mod encoded;
 pub(super) mod local_call;
 pub(super) mod one_way_credit;
 pub(super) mod one_way_refusals;

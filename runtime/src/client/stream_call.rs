@@ -220,10 +220,7 @@ async fn call_encoded<C: Contract, A: Serialize + DeserializeOwned, U: Upload, R
     reply_timeout: ReplyTimeout,
 ) -> StreamResult<R> {
     let StreamRequest { arguments, upload, forms: (items_form, value_form, error_form), .. } = request;
-    let codec = match &endpoint {
-        StreamEndpoint::Local(_) => attempts.route.spec.codec,
-        StreamEndpoint::Remote(channel) => channel.codec,
-    };
+    let codec = attempts.route.spec.codec;
     let (arguments, remote) = (codec.encode_arguments(&arguments)?, endpoint.remote());
     let outgoing = upload.outgoing(items_form, codec, endpoint.item_bytes_max(&attempts.node)).map(|it| it.0);
     let (incoming, coming) = R::expect(value_form, codec);

@@ -103,33 +103,6 @@ async fn caller_and_impostor(mesh: &TestMesh) -> (Node, Impostor) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_announces_no_codecs_is_called_in_plain_messagepack() {
-    let mesh = TestMesh::new();
-    let (caller, impostor) = caller_and_impostor(&mesh).await;
-    let client = caller.client::<WorkClient>();
-    let responding = async {
-        let (session, _control) = impostor.session().await;
-        let (mut channel, opening) = loop {
-            let mut channel = session.accept().await.unwrap();
-            match read_frame(&mut channel).await.unwrap().unwrap() {
-                (kind::OPEN, opening) => break (channel, opening),
-                _gossip => impostor.unread.lock().push(channel),
-            }
-        };
-        let opening = String::from_utf8_lossy(&opening);
-        assert!(opening.contains("msgpack") && !opening.contains("msgpack-exact"), "{opening}");
-        channel.writer.write_all(frame(kind::OPENED, &OPENED)).await.unwrap();
-        let (kind, call) = read_frame(&mut channel).await.unwrap().unwrap();
-        assert!(kind == kind::CALL && call.ends_with(&[0x92, 1, 0]), "{call:02x?}");
-        channel.writer.write_all(frame(kind::REPLY, &[0, 0, 0, 7])).await.unwrap();
-        (session, channel)
-    };
-    let (response, _open) = tokio::join!(client.add(1, 0), responding);
-    assert_eq!(response.unwrap(), 7);
-    drop(caller);
-}
-
-#[tokio::test(start_paused = true)]
 async fn responses_that_break_the_protocol_close_only_their_own_channel() {
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;

@@ -16,7 +16,7 @@ use tokio::{
 use crate::{
     call::{Failure, Reason, inherited::HandlerReport},
     client::{
-        Choice, Client, EncodedArguments,
+        Choice, Client,
         options::CallTerms,
         outgoing::{
             answer::{self, decode},
@@ -85,17 +85,17 @@ where
         let classify = |codec, reply: &_| answer::typed::<C, _>(forms.1, codec, reply);
         let admitted = self.local.inbox.admit(attempts.deadline(), now).await;
         let has_others = attempts.route.table(&node).pick_remote().is_some();
-        let mut copy = if let Err(failure) = admitted {
+        let copy = if let Err(failure) = admitted {
             attempts.terms.record_attempt_end(Some(HandlerReport::NONE), Err(&failure));
             if !has_others {
                 return Err(failure);
             }
-            EncodedArguments::new(codec, &self.arguments)?
+            attempts.route.encode(&self.arguments)?
         } else {
             let needs_copy = has_others && Self::needs_copy(&attempts.terms, has_retries);
             // Without a copy, make a single attempt. This also covers arguments that cannot be encoded, which
             // can still be moved.
-            let Some(Ok(mut copy)) = needs_copy.then(|| EncodedArguments::new(codec, &self.arguments)) else {
+            let Some(Ok(copy)) = needs_copy.then(|| attempts.route.encode(&self.arguments)) else {
                 return self.attempt_once(&node, attempts.terms, Instant::now())?.await;
             };
             let at = Destination::local(&node, C::METHODS[attempts.terms.method].idempotent);
@@ -105,20 +105,18 @@ where
                     let attempt = timeout_at(attempts.deadline(), queued).map(|ended| {
                         result(&local, ended).store_reply(&mut answer, answer::of_result::<C, _, _>)
                     });
-                    attempts
-                        .follow(at, pin!(attempt), &std::sync::OnceLock::new(), &mut copy, &classify)
-                        .await?
+                    attempts.follow(at, pin!(attempt), &std::sync::OnceLock::new(), &copy, &classify).await?
                 }
                 Err(failure) => attempts.retry(at, failure).map(|()| ReplySource::Retry)?,
             };
             match reply_source {
                 ReplySource::Answered => return answer.ok_or_else(Failure::unanswered),
-                ReplySource::Replaced(raw) => return decode::<R>(forms, copy.answer_codec(), &raw),
+                ReplySource::Replaced(raw) => return decode::<R>(forms, codec, &raw),
                 ReplySource::Retry => copy,
             }
         };
-        let raw = attempts.call(&mut copy, &classify).await?;
-        decode::<R>(forms, copy.answer_codec(), &raw)
+        let raw = attempts.call(&copy, &classify).await?;
+        decode::<R>(forms, codec, &raw)
     }
 
     /// Runs a single attempt in the queue slot that the caller has reserved. The returned future waits for

@@ -33,7 +33,7 @@ use crate::{
         submethod::is_submethod,
     },
     client::{
-        EncodedArguments, Route, StreamEnd,
+        Route, StreamEnd,
         balance::Affinity,
         node_of,
         outgoing::answer,
@@ -227,10 +227,10 @@ impl RawMethod {
             attempts.reruns_left =
                 attempts.terms.steering().and_then(Steering::retries).is_none().then_some(RERUNS_MAX);
             route.budget.deposit();
-            let mut arguments = EncodedArguments::verbatim(route.spec.codec, request.arguments);
+            let arguments = request.arguments;
             let reply = match &mut upload {
-                Some(upload) => Box::pin(upload.call(&mut attempts, &mut arguments, limit)).await,
-                None => attempts.call(&mut arguments, &answer::untyped).await,
+                Some(upload) => Box::pin(upload.call(&mut attempts, &arguments, limit)).await,
+                None => attempts.call(&arguments, &answer::untyped).await,
             };
             instance = attempts.proxied.as_ref().and_then(|it| it.instance).map(Affinity::token_of);
             let mut on_end = OnEnd(attempts.stream_end.take().map(StreamEnd::open).into_iter().collect());
@@ -295,7 +295,7 @@ impl Upload {
     async fn call(
         &mut self,
         attempts: &mut CallAttempts,
-        arguments: &mut EncodedArguments,
+        arguments: &Bytes,
         limit: Duration,
     ) -> Result<RawReply, Failure> {
         let deadline = attempts.deadline();

@@ -11,8 +11,8 @@ use super::{
 use crate::{
     call::{Failure, Reason, idle::Idle, output_gate, stream::Receiver},
     client::{
-        CallOptions, EncodedArguments, Route,
-        outgoing::{answer, encoded::unsupported_codec, reply_timeout::ReplyTimeout},
+        CallOptions, Route,
+        outgoing::{answer, reply_timeout::ReplyTimeout},
         retry::attempts::{CallAttempts, StreamEndpoint},
     },
     node::NodeInner,
@@ -50,8 +50,7 @@ pub(crate) async fn call(
     let answer = match options.terms_on(node, route, 0) {
         Ok(terms) => {
             route.budget.deposit();
-            let mut encoded = EncodedArguments::verbatim(route.spec.codec, arguments);
-            CallAttempts::new(Arc::clone(node), Arc::clone(route), terms).call_or_send(&mut encoded).await
+            CallAttempts::new(Arc::clone(node), Arc::clone(route), terms).call_or_send(&arguments).await
         }
         Err(failure) => Err(failure),
     };
@@ -131,14 +130,11 @@ async fn call_any_endpoint<T: Send + 'static>(
 /// # Errors
 /// *Not sent*, if the streams do not match.
 fn check(attempts: &CallAttempts, endpoint: &StreamEndpoint, given: Shape) -> Result<(), Failure> {
-    let (codec, method) = (attempts.route.spec.codec, &attempts.route.spec.methods[0].name);
+    let method = &attempts.route.spec.methods[0].name;
     let declared = match endpoint {
         StreamEndpoint::Local(local) => {
             let declared = attempts.local_method(local)?.method;
             Shape { upload: declared.upload, items: declared.download }
-        }
-        StreamEndpoint::Remote(channel) if channel.codec != codec => {
-            return Err(unsupported_codec(codec).at(channel.remote.name()));
         }
         StreamEndpoint::Remote(channel) => {
             let declared = channel.open.opened.methods.first();

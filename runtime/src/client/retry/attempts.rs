@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     call::{Failure, Reason, inherited::HandlerReport, stream::Receiver},
     client::{
-        Choice, EncodedArguments, PeerEndpoint, Route, StreamEnd,
+        Choice, PeerEndpoint, Route, StreamEnd,
         balance::{AnswerKind, Basis, Ticket},
         options::CallTerms,
         outgoing::{
@@ -30,7 +30,6 @@ use crate::{
         retry::proxied::Proxied,
         routing::table::PickedEndpoint,
     },
-    codec::Codec,
     node::{NodeInner, peers::peer::SessionHold},
     service::{
         Conditions, Endpoint, RawReply, Settled,
@@ -79,7 +78,6 @@ pub(crate) struct CallAttempts {
 /// A first attempt that was sent to another node.
 pub(crate) struct SentAttempt {
     pub(crate) remote: Arc<PeerEndpoint>,
-    pub(crate) codec: Codec,
     pub(crate) result: BoxFuture<'static, AttemptResult>,
 }
 
@@ -115,7 +113,6 @@ pub(crate) enum StreamEndpoint {
 #[derive(Debug)]
 pub(crate) struct DedicatedChannel {
     pub(crate) remote: Arc<PeerEndpoint>,
-    pub(crate) codec: Codec,
     pub(crate) open: OpenChannel,
     /// Keeps the session open for as long as the call lives.
     pub(crate) streams: SessionHold,
@@ -215,7 +212,7 @@ impl CallAttempts {
     /// Retries until a reply arrives, a failure is not retryable, or the deadline passes.
     pub(crate) async fn call(
         &mut self,
-        arguments: &mut EncodedArguments,
+        arguments: &Bytes,
         classify: Classify<'_>,
     ) -> Result<RawReply, Failure> {
         loop {
@@ -230,7 +227,7 @@ impl CallAttempts {
     pub(crate) async fn attempt(
         &mut self,
         endpoint: ReachedEndpoint,
-        arguments: &mut EncodedArguments,
+        arguments: &Bytes,
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
         self.check_key_retention()?;
@@ -248,8 +245,7 @@ impl CallAttempts {
             ReachedEndpoint::Remote { remote, channel } => {
                 let at = Destination::remote(&remote, self.terms.method);
                 let choice = Choice::remote(&self.node, &self.route, &remote).after(&self.failed_nodes);
-                let encoded = arguments.in_codec(channel.codec())?;
-                match self.terms.send_attempt(choice, &channel, encoded, Instant::now(), Waker::noop()) {
+                match self.terms.send_attempt(choice, &channel, arguments, Instant::now(), Waker::noop()) {
                     Ok(call) => self.follow_encoded(at, call, arguments, classify).await,
                     Err(failure) => self.retry(at, failure).map(|()| None),
                 }
@@ -260,11 +256,10 @@ impl CallAttempts {
     /// Resumes a call whose first attempt was already sent, and is late or has failed.
     pub(crate) async fn resume(
         &mut self,
-        SentAttempt { remote, codec, result }: SentAttempt,
-        arguments: &mut EncodedArguments,
+        SentAttempt { remote, result }: SentAttempt,
+        arguments: &Bytes,
         classify: Classify<'_>,
     ) -> Result<RawReply, Failure> {
-        arguments.expect_answer_in(codec);
         let at = Destination::remote(&remote, self.terms.method);
         match self.follow_encoded(at, result, arguments, classify).await? {
             Some(reply) => Ok(reply),
@@ -278,10 +273,11 @@ impl CallAttempts {
         &mut self,
         at: Destination<'_>,
         attempt: impl Future<Output = AttemptResult> + Send,
-        arguments: &mut EncodedArguments,
+        arguments: &Bytes,
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
-        let (mut answer, codec) = (None, arguments.answer_codec());
+        let mut answer = None;
+        let codec = self.route.spec.codec;
         let (takes_attachment, marks) = (self.takes_attachment, OnceLock::new());
         let kind = |reply: &_| {
             let found = takes_attachment.then(|| answer::marks(reply)).flatten();
@@ -317,7 +313,7 @@ impl CallAttempts {
     pub(crate) async fn call_local(
         &mut self,
         local: &Arc<Endpoint>,
-        arguments: &mut EncodedArguments,
+        arguments: &Bytes,
     ) -> Result<RawReply, Failure> {
         self.note_session_at(self.node.id());
         let ended = self.start_local(local, arguments)?.await;
@@ -328,7 +324,7 @@ impl CallAttempts {
     fn start_local(
         &mut self,
         local: &Arc<Endpoint>,
-        arguments: &mut EncodedArguments,
+        arguments: &Bytes,
     ) -> Result<impl Future<Output = AttemptResult> + Send + use<>, Failure> {
         let deadline = self.deadline();
         let choice = Choice::local(&self.node).after(&self.failed_nodes);
@@ -337,8 +333,9 @@ impl CallAttempts {
         if declared.upload || declared.download {
             return Err(streams_required(declared.name));
         }
-        let (local, spec, encoded) =
-            (Arc::clone(local), Arc::clone(&self.route.spec), arguments.for_local_endpoint());
+        let local = Arc::clone(local);
+        let spec = Arc::clone(&self.route.spec);
+        let encoded = arguments.clone();
         Ok(async move {
             // `guest` is the control client on whose behalf this node calls, if any.
             let call = local.call_single(spec.guest.as_ref(), method, spec.codec, &encoded, conditions);
@@ -371,17 +368,13 @@ impl CallAttempts {
 
     /// Performs a one-way send. Returns once the service's flow control window has capacity for it. `head`
     /// holds the send's hop limit, metadata, key and trace.
-    pub(crate) async fn send(
-        &mut self,
-        head: &Head,
-        arguments: &mut EncodedArguments,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn send(&mut self, head: &Head, arguments: &Bytes) -> Result<(), Failure> {
         loop {
             let (remote, channel) = match self.reach_endpoint().await? {
                 ReachedEndpoint::Local(local) => return self.call_local(&local, arguments).await.map(drop),
                 ReachedEndpoint::Remote { remote, channel } => (remote, channel),
             };
-            match self.send_on(&remote, &channel, head, arguments.in_codec(channel.codec())?).await {
+            match self.send_on(&remote, &channel, head, arguments).await {
                 Err(failure) if failure.reason() != Reason::Overloaded => {
                     self.retry_after(&remote, failure)?
                 }
@@ -414,10 +407,7 @@ impl CallAttempts {
 
     /// Performs a call or a one-way send, depending on how the service declares the method. Used by tools,
     /// which know only the method's name.
-    pub(crate) async fn call_or_send(
-        &mut self,
-        arguments: &mut EncodedArguments,
-    ) -> Result<RawReply, Failure> {
+    pub(crate) async fn call_or_send(&mut self, arguments: &Bytes) -> Result<RawReply, Failure> {
         let method = self.terms.method;
         loop {
             let endpoint = self.reach(Purpose::Call).await?;

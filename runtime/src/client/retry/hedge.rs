@@ -12,6 +12,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use qmesh_transport::NodeId;
 use tokio::time::{Instant, sleep_until};
@@ -19,7 +20,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     call::{Failure, Outcome, Reason},
     client::{
-        EncodedArguments, StreamEnd,
+        StreamEnd,
         balance::{AnswerKind, Tier},
         outgoing::{
             answer::{Classify, ReplyMarks},
@@ -50,7 +51,7 @@ impl CallAttempts {
         at: Destination<'_>,
         mut attempt: RunningAttempt<'_>,
         marks: &OnceLock<ReplyMarks>,
-        arguments: &mut EncodedArguments,
+        arguments: &Bytes,
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
         let may_repeat = self.is_idempotent(at) && !self.was_repeated;
@@ -141,7 +142,7 @@ impl CallAttempts {
         at: Destination<'_>,
         mut first: RunningAttempt<'_>,
         has_stalled: bool,
-        arguments: &mut EncodedArguments,
+        arguments: &Bytes,
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
         let mut record = self.terms.detach_attempt();
@@ -187,18 +188,12 @@ impl CallAttempts {
         other.map(ReplySource::Replaced).ok_or_else(|| failure.with_outcome(Outcome::Unknown).at(at.name))
     }
 
-    /// Retries the call at the other instances. The reply codec in `arguments` changes only if one of them
-    /// replies.
+    /// Retries the call at the other instances. The future is boxed, because it is recursive.
     fn call_elsewhere<'a>(
         &'a mut self,
-        arguments: &'a mut EncodedArguments,
+        arguments: &'a Bytes,
         classify: Classify<'a>,
     ) -> BoxFuture<'a, Result<RawReply, Failure>> {
-        Box::pin(async move {
-            let mut copy = arguments.clone();
-            let reply = self.call(&mut copy, classify).await?;
-            *arguments = copy;
-            Ok(reply)
-        })
+        Box::pin(self.call(arguments, classify))
     }
 }

@@ -111,15 +111,14 @@ impl CallAttempts {
     ) -> Result<DedicatedChannel, Failure> {
         let link = remote.wait_for_session(&self.node, &self.route, self.deadline()).await?;
         let streams = remote.hold_session(&link);
-        let codec = self.route.codec(&link);
-        let request = self.route.open_request_for(codec, self.terms.method);
+        let request = self.route.open_request_for(self.terms.method);
         let asks_for_all = request.methods.is_empty();
         let limits = &self.node.config().limits;
         let open = open::open(link.session(), request, limits, Some(&link), self.deadline()).await?;
         if !asks_for_all {
             open::check(&open.opened, 0)?;
         }
-        Ok(DedicatedChannel { remote: Arc::clone(remote), codec, open, streams })
+        Ok(DedicatedChannel { remote: Arc::clone(remote), open, streams })
     }
 
     /// Picks an endpoint that has not failed this call since its last backoff. Waits if there is none.

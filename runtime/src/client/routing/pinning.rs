@@ -12,6 +12,7 @@ use std::{
     task::{Poll, Waker},
 };
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::{
     sync::OwnedMutexGuard,
@@ -23,11 +24,10 @@ use try_lock::{Locked, TryLock};
 use crate::{
     call::{Failure, Reason},
     client::{
-        Choice, EncodedArguments, PeerEndpoint,
+        Choice, PeerEndpoint,
         outgoing::{answer::Classify, calls::ChannelCaller},
         retry::attempts::{CallAttempts, ReachedEndpoint},
     },
-    codec::Codec,
     service::RawReply,
     task,
 };
@@ -126,38 +126,23 @@ impl Pinning {
 }
 
 impl PinnedTurn {
-    /// The codec in which the endpoint takes a call's arguments.
-    pub(crate) fn codec(&self, attempts: &CallAttempts) -> Codec {
-        match &self.endpoint {
-            ReachedEndpoint::Local(_) => attempts.route.spec.codec,
-            ReachedEndpoint::Remote { channel, .. } => channel.codec(),
-        }
-    }
-
-    /// Makes a call with arguments in that [codec](Self::codec), and passes the turn on once the call has
-    /// started.
+    /// Makes a call with encoded arguments, and passes the turn on once the call has started.
     pub(crate) fn call_encoded(
         self,
         mut attempts: CallAttempts,
-        mut arguments: EncodedArguments,
+        arguments: Bytes,
         classify: Classify<'_>,
     ) -> BoxFuture<'_, Result<RawReply, Failure>> {
         Box::pin(async move {
             let (remote, channel) = match self.endpoint {
                 ReachedEndpoint::Local(local) => {
-                    return in_turn(self.turn, attempts.call_local(&local, &mut arguments)).await;
+                    return in_turn(self.turn, attempts.call_local(&local, &arguments)).await;
                 }
                 ReachedEndpoint::Remote { remote, channel } => (remote, channel),
             };
             let (codec, terms) = (channel.codec(), &mut attempts.terms);
             let choice = Choice::remote(&attempts.node, &attempts.route, &remote).pinned(true);
-            let sent = terms.send_attempt(
-                choice,
-                &channel,
-                arguments.in_codec(codec)?,
-                Instant::now(),
-                Waker::noop(),
-            );
+            let sent = terms.send_attempt(choice, &channel, &arguments, Instant::now(), Waker::noop());
             drop(self.turn);
             let answer = match sent {
                 Ok(call) => terms.end_attempt(call.await, |reply| classify(codec, reply)),

@@ -207,9 +207,9 @@ impl PeerEndpoint {
         }
         let link = self.wait_for_session(node, route, deadline).await?;
         let limits = &node.config().limits;
-        let codec = route.codec(&link);
+        let codec = route.spec.codec;
         let OpenChannel { opened, frames, writer, pace } =
-            open::open(link.session(), route.open_request(codec), limits, Some(&link), deadline).await?;
+            open::open(link.session(), route.open_request(), limits, Some(&link), deadline).await?;
         let (tally, turns) = (Arc::clone(&node.counters().one_way), Arc::clone(&route.turns));
         let channel = Arc::new(
             ChannelCaller::new(opened, codec, Arc::clone(&self.load), tally, turns)

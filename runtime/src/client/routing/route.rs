@@ -13,9 +13,11 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, Guard};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use qmesh_discovery::{NodeRecord, Snapshot};
 use qmesh_transport::{NodeId, Role};
+use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
 
 use crate::{
@@ -41,7 +43,6 @@ use crate::{
     telemetry::{CallMetrics, history::MethodHistories},
     wire::{
         delegated_caller,
-        link::Link,
         messages::{Open, OpenMethod},
     },
 };
@@ -51,7 +52,7 @@ use crate::{
 pub(crate) struct RouteSpec {
     /// The name of the service in the mesh.
     pub(crate) service: Arc<str>,
-    /// The preferred codec. [`Route::codec`] falls back to an older one for nodes that do not support it.
+    /// The codec of arguments and replies.
     pub(crate) codec: Codec,
     /// Empty for a caller without a contract.
     pub(crate) contract: &'static [Method],
@@ -199,21 +200,18 @@ impl Route {
         detail.map_or(Ok(()), |detail| Err(Failure::not_sent(Reason::Refused, detail)))
     }
 
-    /// The codec of this route's channels on a session.
-    pub(crate) fn codec(&self, link: &Link) -> Codec {
-        match self.spec.codec {
-            Codec::Exact if !link.features.exact => Codec::MessagePack,
-            codec => codec,
-        }
+    /// Encodes a call's arguments, so that they can be sent repeatedly.
+    pub(crate) fn encode<A: Serialize + DeserializeOwned>(&self, arguments: &A) -> Result<Bytes, Failure> {
+        Ok(self.spec.codec.encode_arguments(arguments)?.into())
     }
 
-    pub(crate) fn open_request(&self, codec: Codec) -> Open {
+    pub(crate) fn open_request(&self) -> Open {
         let callback = self.spec.target.and_then(|target| target.callback);
         let sent =
             |it: &OpenMethod| OpenMethod { name: submethod::parent(&it.name).to_owned(), ..it.clone() };
         Open {
             service: self.spec.service.to_string(),
-            codec: codec.name().to_owned(),
+            codec: self.spec.codec.name().to_owned(),
             methods: self.spec.methods.iter().map(sent).collect(),
             patience_ms: 0,
             key: None,
@@ -227,9 +225,9 @@ impl Route {
     }
 
     /// Returns the request that opens a channel for only one method.
-    pub(crate) fn open_request_for(&self, codec: Codec, method: usize) -> Open {
+    pub(crate) fn open_request_for(&self, method: usize) -> Open {
         let methods = self.spec.methods.get(method).cloned().into_iter().collect();
-        Open { methods, takes_news: false, ..self.open_request(codec) }
+        Open { methods, takes_news: false, ..self.open_request() }
     }
 
     /// Returns the route's target, if it was created from a reference.
