@@ -71,12 +71,8 @@ def test_a_root_is_removed_while_the_certificate_waits(mesh: Mesh) -> None:
 
 @pytest.mark.long
 def test_a_released_node_keeps_its_session(mesh: Mesh) -> None:
-    """A new key is deferred while a peer lacks key succession; otherwise it applies at once.
-
-    RELEASED_BINARY is a binary that reloads its certificate on SIGHUP. KEY_SUCCESSION is `yes` or `no` for it.
-    """
+    """A new key applies at once beside a node of RELEASED_BINARY."""
     released = Path(os.environ["RELEASED_BINARY"]).absolute()
-    has_succession = {"yes": True, "no": False}[os.environ["KEY_SUCCESSION"]]
     ca = Ca(mesh)
     short = ca.issue("node/old", 8)
     theirs, ours = Volume(mesh, short, ca), Volume(mesh, ca.issue("node/new"), ca)
@@ -86,7 +82,7 @@ def test_a_released_node_keeps_its_session(mesh: Mesh) -> None:
     theirs.update(ca.issue("node/old", key=short.key), ca)
     old.process.send_signal(signal.SIGHUP)
     ours.update(ca.issue("node/new"), ca)
-    new.wait_for("certificate_renewed" if has_succession else "old runs an older version")
+    new.wait_for("certificate_renewed")
     time.sleep(max(0, short.end + 3 - time.time()))
     assert new.log.read_text().count("suspected") == 0, "lost sessions"
     client = Volume(mesh, ca.issue("client/ops"), ca)

@@ -18,7 +18,7 @@ import pytest
 from e2e.deploy import control_plane
 from e2e.deploy.control_plane import PATIENCE, kubectl, objects
 from e2e.deploy.kubelet import Kubelet
-from e2e.support.paths import QMESH, ROOT
+from e2e.support.paths import QMESH, RELEASE, ROOT
 from e2e.support.processes import Processes, attempt, run, spawn
 
 pytestmark = [pytest.mark.isolated, pytest.mark.long]
@@ -95,7 +95,7 @@ def test_the_recipes_run_in_turn(operator: Operator) -> None:
     assert not operator.remaining, f"no test runs {list(operator.remaining)}"
     # The recipes leave nothing that the next `apply` would undo.
     kubectl("diff", "--filename=.")
-    releases_are_upgraded()
+    the_release_is_upgraded()
 
 
 def prepare(processes: Processes) -> None:
@@ -171,18 +171,14 @@ def they_are_renewed(operator: Operator) -> None:
     no_message_is_lost(operator)
 
 
-def releases_are_upgraded() -> None:
+def the_release_is_upgraded() -> None:
     """The API server accepts the manifests over released ones, although most fields are immutable."""
-    for release in ["a7e3c939", "cc31c7e8"]:
-        kubectl("create", "namespace", release)
-        kubectl("config", "set-context", "--current", f"--namespace={release}")
-        for manifest in MANIFESTS.values():
-            released = run("git", "-C", str(ROOT), "show", f"{release}:{EXAMPLES}/{manifest}")
-            kubectl("apply", "--filename=-", stdin=released)
-        if release == "a7e3c939":
-            (command,) = re.findall(r"`(kubectl delete .*?)`", (ROOT / "CHANGELOG.md").read_text())
-            run("sh", "-c", command, timeout=PATIENCE)
-        kubectl("apply", "--warnings-as-errors", f"--filename={ROOT / EXAMPLES}")
+    kubectl("create", "namespace", "released")
+    kubectl("config", "set-context", "--current", "--namespace=released")
+    for manifest in MANIFESTS.values():
+        released = run("git", "-C", str(ROOT), "show", f"{RELEASE}:{EXAMPLES}/{manifest}")
+        kubectl("apply", "--filename=-", stdin=released)
+    kubectl("apply", "--warnings-as-errors", f"--filename={ROOT / EXAMPLES}")
 
 
 def no_message_is_lost(operator: Operator) -> None:

@@ -109,7 +109,7 @@ class Cluster:
         assert postgres.wait() == 0, "PostgreSQL does not start; see postgres.log"
         self.shards = Shards()
         heap.build()
-        (FOLDER / "released").symlink_to(os.environ["SOAK_RELEASED"])
+        (FOLDER / "released").symlink_to(os.environ["RELEASED_BINARY"])
         os.environ.update(PATH=f"{os.environ['PATH']}:{FOLDER}", PGPASSWORD="change me", QMESH_BINARY=str(shutil.which("qmesh")), no_proxy="*")
         self.hosts["a"].run("released ca init --mesh soak")
         for kind, (hosts, command) in NODES.items():

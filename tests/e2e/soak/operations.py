@@ -26,7 +26,7 @@ def upgrade(node: Node) -> None:
 
 
 def extension(cluster: Cluster) -> None:
-    """Starts what the released version lacks: a rule for a route, and Python workflows on shards."""
+    """Extends the running mesh with a rule for a route, and Python workflows on shards."""
     cluster.hosts["a"].ask(f"policy apply {POLICY}")
     # Under access rules, a node withholds the log records of its services unless it shows causes.
     command = f"env QMESH_TRACE_CAUSES=true {sys.executable} -m e2e.soak.python_bank"

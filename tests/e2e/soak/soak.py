@@ -2,9 +2,9 @@
 
 `tests/long soak` runs this. `durable-node` must be beside QMESH.
 
-    SOAK_RELEASED  the binary from which the mesh is upgraded
-    SOAK_OUTPUT    a new directory for the ledger, the logs and the charts
-    SOAK_MINUTES   the duration of the load, 60 by default; at least the time to do each operation once, about 5
+    RELEASED_BINARY  the binary from which the mesh is upgraded
+    SOAK_OUTPUT      a new directory for the ledger, the logs and the charts
+    SOAK_MINUTES     the duration of the load, 60 by default; at least the time to do each operation once, about 5
 """
 
 import contextlib
@@ -34,7 +34,7 @@ FULL_SECONDS = 1200
 # With the six between its restarts, even a short run has each kind of fault.
 STEADY_FAULTS_MIN = 2
 STOPPING = threading.Event()
-# These need features that the released version lacks.
+# These start after the upgrade.
 LATER_WORKLOADS: dict[str, type[Workload]] = {"transfers": Transfers, "payments": Payments, "routes": Routes, "denials": Denials}
 
 

@@ -10,3 +10,5 @@ QMESH = Path(os.environ.get("QMESH_BINARY", TARGET / "debug/qmesh")).absolute()
 BUILT = QMESH.parent
 # Lets a child process import `e2e`, and the checkout's package `qmesh`.
 PYTHONPATH = f"{ROOT / 'tests'}:{ROOT / 'services/python/src'}"
+# The commit of the release that this version is compatible with.
+RELEASE = (ROOT / "tests/compat/commit").read_text().strip()

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# For the checks against a release: moves to a temporary directory, and stops the script's jobs at its end.
+# For the checks against the release: moves to a temporary directory, and stops the script's jobs at its end.
 folder=$(mktemp --directory)
 cd "$folder" || exit
 # shellcheck disable=SC2046
@@ -56,11 +56,6 @@ prints() {
         echo "${0##*/}: \`${*:2}\` prints $output instead of $1" >&2
         exit 1
     fi
-}
-
-# Whether the release in `old` has a command: old_has COMMAND
-old_has() {
-    "${old:?}" "$1" --help >/dev/null 2>&1
 }
 
 # stop_jobs SIGNAL

@@ -1,1 +1,0 @@
-../tools/features/unify.py
