@@ -63,7 +63,7 @@ fn bad_hellos() -> Vec<(&'static str, Bytes)> {
         ("random bytes", Bytes::from_static(&[0xa5; 64])),
         ("a frame larger than allowed", header(kind::HELLO, u32::MAX, b"short")),
         ("a hello that is not valid Protobuf", frame(kind::HELLO, &[0xff; 16])),
-        ("half a hello", header(kind::HELLO, 64, &hello(1, "tests"))),
+        ("half a hello", header(kind::HELLO, 256, &hello(1, "tests"))),
         ("half a header", Bytes::from_static(&[kind::HELLO, 0])),
         ("another version of the protocol", frame(kind::HELLO, &hello(99, "tests"))),
         ("another mesh", frame(kind::HELLO, &hello(1, "elsewhere"))),

@@ -73,6 +73,20 @@ async fn nodes_that_dial_each_other_at_once_settle_on_one_session() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_from_before_0_1_4_is_told_to_run_that_version_first() {
+    let mesh = TestMesh::new();
+    let node = mesh.node("node-0").start().await.unwrap();
+    let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
+    let features = ["gossip/chitchat", "questions", "keys/1", "keys/asks", "rest", "relayed", "proofs"];
+    let older = frame(kind::HELLO, &qmesh_tests::stranger::hello_with(1, "tests", &features));
+    let (_session, mut control) = stranger.dial_and_send(older).await.unwrap();
+    let (_kind, response) = read_frame(&mut control).await.unwrap().unwrap();
+    let response = String::from_utf8_lossy(&response);
+    assert!(response.contains("run 0.1.4 on all nodes first"), "{response}");
+    node.shutdown().await;
+}
+
 /// Each hello carries the sequence number of its dial, and the session of the later dial must win. If the
 /// arrival order of the hellos decided, the two sides could disagree, and each would retire the session that
 /// the other uses.

@@ -168,7 +168,15 @@ pub fn header(kind: u8, length: u32, payload: &[u8]) -> Bytes {
 /// Encodes the hello of a node in its first incarnation, in Protobuf.
 #[must_use]
 pub fn hello(protocol: u8, mesh: &str) -> Vec<u8> {
-    [&[0x08, protocol][..], &text(2, mesh), &text(3, "stranger"), &[0x20, 1]].concat()
+    let features = ["questions", "keys/1", "keys/asks", "rest", "relayed", "proofs", "search", "zstd"];
+    hello_with(protocol, mesh, &features)
+}
+
+/// Like [`hello`], with these features.
+#[must_use]
+pub fn hello_with(protocol: u8, mesh: &str, features: &[&str]) -> Vec<u8> {
+    let features: Vec<u8> = features.iter().flat_map(|feature| text(6, feature)).collect();
+    [&[0x08, protocol][..], &text(2, mesh), &text(3, "stranger"), &[0x20, 1], &features].concat()
 }
 
 /// Encodes the announcement that the sender has the revocation list of the CA `authority` with this sequence

@@ -88,10 +88,10 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
     // to expire (`is_near_end`). Each further issuer is a risk, because revoking any of the issuing hosts
     // invalidates the certificate.
     let roots = root_ids(node);
-    let is_root = |signer: Option<NodeId>| signer.is_some_and(|signer| roots.contains(&signer));
+    let is_root = |signer: NodeId| roots.contains(&signer);
     let rank = |issuing: &IssuerInfo| {
-        let is_signer = issuing.signer.is_some() && issuing.signer == peer.signer()
-            || is_root(issuing.signer) && is_root(peer.signer())
+        let is_signer = Some(issuing.signer) == peer.signer()
+            || is_root(issuing.signer) && peer.signer().is_some_and(is_root)
             || peer.signing_host() == Some(&issuing.name);
         if is_signer { Some(0) } else { is_near_end.then_some(1) }
     };
@@ -108,7 +108,7 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
 /// root CA is available.
 pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option<Result<String, String>> {
     let roots = root_ids(node);
-    let rank = |issuing: &IssuerInfo| issuing.signer.filter(|signer| roots.contains(signer)).map(|_root| 0);
+    let rank = |issuing: &IssuerInfo| roots.contains(&issuing.signer).then_some(0);
     let search = Search { query: Query::Extend { certificate }, concurrency: 1, host: None };
     // Skip the check here, because the certificate is verified when it is stored.
     match search.run(node, &rank, &|_certificate| Ok(())).await {

@@ -23,7 +23,7 @@ use crate::{
     },
     wire::{
         frame::{self, FrameError, kind},
-        link::{Link, PeerFeatures},
+        link::Link,
         path_kind::PathKind,
         rank::{Dial, LostDials, Rank},
     },
@@ -205,7 +205,7 @@ impl Fixture {
             let session = accepted.expect("the listener's handshake succeeds");
             let (path, dial, lost) = (PathKind::Host, Dial::Theirs(0), LostDials::default());
             let rank = Rank { incarnation: 1, path, dial, lost };
-            (node, Arc::new(Link::new(session, rank, PeerFeatures::default())), (endpoints, dialler_session))
+            (node, Arc::new(Link::new(session, rank, None)), (endpoints, dialler_session))
         });
         let endpoint = node.inner().service("fuzz.Shapes").expect("the node serves `fuzz.Shapes`");
         Self { runtime, endpoint, link, limits, _node: node, _network: network }

@@ -13,9 +13,6 @@ use crate::{
     },
 };
 
-/// A node with peers that predate key succession keeps its old key until the lifetime of its certificate,
-/// divided by this number, is left.
-const LAST_CHANCE_DIVISOR: u32 = 30;
 /// A certificate in memory is not replaced early for one that expires at most this much later.
 const EQUIVALENT_WITHIN: Duration = Duration::from_mins(1);
 
@@ -109,26 +106,7 @@ impl NodeInner {
                 "the new certificate has a new key, and the old key was revoked: restart the node".into()
             );
         }
-        let can_wait = now + current.lifetime() / LAST_CHANCE_DIVISOR < current.expires_at()
-            && current.with_authorities_of(offered).is_ok();
-        match can_wait.then(|| self.member_without_succession()).flatten() {
-            Some(name) => Err(format!(
-                "the new certificate has a new key, and {name} runs an older version that would take this \
-                 node for another one: upgrade that node, or restart this one"
-            )),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the name of a peer that predates key succession. Every live node verifies this node's gossip
-    /// record, even if the two have no session.
-    fn member_without_succession(&self) -> Option<String> {
-        if let Some(link) = self.links().iter().find(|link| !link.features.proofs) {
-            return Some(link.session().peer().name().to_owned());
-        }
-        let snapshot = self.snapshot();
-        let older = snapshot.nodes().find(|record| self.gopher_map().predates_succession(record.id));
-        older.map(|record| record.name.clone())
+        Ok(())
     }
 
     /// Warns if an intermediate CA expires before the node's certificate does.

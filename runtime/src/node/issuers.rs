@@ -69,9 +69,8 @@ impl NodeInner {
     }
 }
 
-/// Returns the issuer details of the session's peer, if it issues certificates and accepts queries.
+/// Returns the issuer details of the session's peer, if it issues certificates.
 fn issuing(link: &Link) -> Option<IssuerInfo> {
-    let name = link.session().peer().name().to_owned();
-    (link.features.issues && link.features.questions)
-        .then_some(IssuerInfo { name, signer: link.features.signer })
+    let signer = link.signer?;
+    Some(IssuerInfo { name: link.session().peer().name().to_owned(), signer })
 }

@@ -29,7 +29,7 @@ impl NodeInner {
     /// Returns the assignment of a service's keys to its instances.
     pub(crate) fn key_owners(&self, snapshot: &Snapshot, service: &str) -> Owners {
         let policy = self.policy();
-        let split = policy.policy.split(service).filter(|_| self.all_nodes_split_keys());
+        let split = policy.policy.split(service);
         let candidates = snapshot.endpoints(service).iter().filter_map(|record| {
             let version = &record.service(service)?.version;
             let share = split.and_then(|split| split.get(version)).filter(|share| **share > 0);
@@ -37,15 +37,6 @@ impl NodeInner {
             Some(Candidate { version, ..candidate(record, service)? })
         });
         Owners::new(candidates, self.service(service).map(|_served_here| self.id()))
-    }
-
-    /// Callers and instances must agree on the owner of a key, so a split applies to keys only once all know how.
-    fn all_nodes_split_keys(&self) -> bool {
-        let (version, mut known) = (self.directory().version(), self.splits_keys.lock());
-        known.take_if(|(checked, _)| *checked != version);
-        let check =
-            || !self.snapshot().nodes().any(|record| self.gopher_map().predates_split_keys(record.id));
-        known.get_or_insert_with(|| (version, check())).1
     }
 
     /// Whether this node has been running long enough to assume that every node missing from its directory is

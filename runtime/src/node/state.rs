@@ -168,8 +168,6 @@ pub(crate) struct NodeFields {
     pub(super) ends: LossReports,
     /// The generator of epochs, which are the fencing tokens of entities.
     pub(super) epochs: Mutex<Epochs>,
-    /// A version of the directory, and whether all its nodes place keys by the shares of a split.
-    pub(super) splits_keys: Mutex<Option<(u64, bool)>>,
     /// The calls from entities that are queued or running at this node's entities.
     pub(crate) wait_graph: Arc<WaitGraph>,
     /// The rendezvous messages for NAT hole punching that this node has received.
@@ -237,7 +235,6 @@ impl NodeInner {
             handshakes: Handshakes::default(),
             ends: LossReports::default(),
             epochs,
-            splits_keys: Mutex::default(),
             wait_graph: Arc::default(),
             rendezvous: SeenMessages::default(),
             localities: Localities::default(),

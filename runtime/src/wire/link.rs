@@ -48,7 +48,8 @@ pub(crate) struct Link {
     rank: Rank,
     /// When this link was created.
     since: Instant,
-    pub(crate) features: PeerFeatures,
+    /// The id of the key with which the peer issues certificates, if it does.
+    pub(crate) signer: Option<NodeId>,
     pub(crate) gossip: GossipSlot,
     /// Frames that leave on the control channel.
     pub(crate) control: Arc<Outbox>,
@@ -109,33 +110,6 @@ pub(crate) struct AnnouncedList {
     pub(crate) replaces: Option<NodeId>,
 }
 
-/// The optional features of the protocol that the peer supports.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PeerFeatures {
-    /// The peer answers queries about itself.
-    pub(crate) questions: bool,
-    /// The peer supports [`Codec::Exact`](crate::Codec::Exact).
-    pub(crate) exact: bool,
-    /// The peer can issue certificates of the mesh.
-    pub(crate) issues: bool,
-    /// The peer's signing key. Older versions do not report it.
-    pub(crate) signer: Option<NodeId>,
-    /// The peer releases keys on request.
-    pub(crate) keys: bool,
-    /// The peer answers and forwards queries about keys.
-    pub(crate) key_questions: bool,
-    /// The peer can agree to close an idle session.
-    pub(crate) idle_close: bool,
-    /// The peer accepts relayed sessions, and takes part in hole punching.
-    pub(crate) relayed: bool,
-    /// The peer accepts renewed certificates on an open session, and ids that a new key has inherited.
-    pub(crate) proofs: bool,
-    /// The peer knows every condition of a trace filter, and the queries for logs and history.
-    pub(crate) search: bool,
-    /// The peer reads compressed gossip.
-    pub(crate) zstd: bool,
-}
-
 /// Identifies one of the sessions with a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SessionId {
@@ -182,7 +156,7 @@ pub(crate) struct GossipSlot {
 
 impl Link {
     /// Creates a link whose tasks run on the current executor.
-    pub(crate) fn new(session: Arc<dyn Session>, rank: Rank, features: PeerFeatures) -> Self {
+    pub(crate) fn new(session: Arc<dyn Session>, rank: Rank, signer: Option<NodeId>) -> Self {
         let control = Arc::new(Outbox::new(HIGH_WATER));
         Self {
             session,
@@ -190,7 +164,7 @@ impl Link {
             executor: Executor::here(),
             rank,
             since: Instant::now(),
-            features,
+            signer,
             gossip: GossipSlot::default(),
             credit: Arc::new(SessionCredit::new(Arc::clone(&control))),
             control,

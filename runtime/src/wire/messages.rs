@@ -130,7 +130,7 @@ pub(crate) struct Rendezvous {
     /// The remaining number of hops.
     #[prost(uint32, tag = "6")]
     pub(crate) hops: u32,
-    /// The signature of `from`. Earlier versions neither send nor forward it.
+    /// The signature of `from`.
     #[prost(bytes = "vec", tag = "7")]
     pub(crate) signature: Vec<u8>,
 }

@@ -42,9 +42,6 @@ impl Rank {
     ///   earlier session.
     ///
     /// The order in which the sessions became ready is ignored, because it may differ between the two sides.
-    /// Older nodes that support only QUIC skip the second and third rules. This is compatible: all their
-    /// sessions have the same path, and the second rule applies only where such a node would close the
-    /// session that this node has already lost.
     pub(crate) fn is_replaced_by(&self, newer: &Self, own_id_is_lower: bool) -> bool {
         if newer.incarnation != self.incarnation {
             return newer.incarnation > self.incarnation;

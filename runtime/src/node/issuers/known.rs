@@ -15,8 +15,8 @@ const KNOWN_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct IssuerInfo {
     pub(crate) name: String,
-    /// The id of the key that signs the certificates. Older versions do not report it.
-    pub(crate) signer: Option<NodeId>,
+    /// The id of the key that signs the certificates.
+    pub(crate) signer: NodeId,
 }
 
 /// The members with a CA that a node has contacted, and when.
@@ -66,7 +66,7 @@ mod tests {
         let known = KnownIssuers::default();
         let id = |number: u8| NodeId::from_bytes([number; 16]);
         for number in 0..20 {
-            let issuing = IssuerInfo { name: format!("node-{number}"), signer: None };
+            let issuing = IssuerInfo { name: format!("node-{number}"), signer: id(number) };
             known.remember(id(number), Some(issuing));
             tokio::time::advance(Duration::from_secs(1)).await;
         }

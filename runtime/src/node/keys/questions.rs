@@ -59,10 +59,9 @@ async fn send(
         Err(failure) => (pick_forwarder(node, path).ok_or(failure)?, false),
     };
     let answer = match body {
-        KeyQuestionBody::Claim(claim) if is_direct && (path.is_empty() || !link.features.key_questions) => {
+        KeyQuestionBody::Claim(claim) if is_direct && path.is_empty() => {
             KeyAnswer { yielded: Some(send_claim(&link, claim).await?), ..KeyAnswer::default() }
         }
-        _ if !link.features.key_questions => KeyAnswer::default(),
         _ => {
             let path = path.iter().flat_map(|node| *node.as_bytes()).collect();
             let question = KeyQuestion { to: to.as_bytes().to_vec(), path, body: Some(body.clone()) };
@@ -81,17 +80,12 @@ async fn send(
 
 fn pick_forwarder(node: &NodeInner, path: &[NodeId]) -> Option<Arc<Link>> {
     let mut links = node.links();
-    links.retain(|link| link.features.key_questions && !path.contains(&link.session().peer().id()));
+    links.retain(|link| !path.contains(&link.session().peer().id()));
     (path.len() < FORWARDS_MAX && !links.is_empty())
         .then(|| links.swap_remove(node.random().below(links.len())))
 }
 
 async fn send_claim(link: &Link, claim: &Claim) -> Result<Yielded, Failure> {
-    if !link.features.keys {
-        // The peer runs an older version without keyed routing, so it holds no key and has nothing to
-        // release.
-        return Ok(Yielded { is_clear: true, epoch: 0 });
-    }
     let answer = exchange(link, framed::encode(kind::CLAIM, claim), kind::YIELDED, ANSWER_BYTES_MAX).await?;
     framed::decode(kind::YIELDED, answer).map_err(connection_lost)
 }

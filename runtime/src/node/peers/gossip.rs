@@ -111,8 +111,7 @@ pub(crate) async fn write(link: &Link) -> String {
         };
         // Compress only now: a message that was replaced while it waited must not enter the history.
         let payload = match message {
-            Some(message) if link.features.zstd => compressor.compress(message, Instant::now()),
-            Some(message) => message,
+            Some(message) => compressor.compress(message, Instant::now()),
             None => compressor.reset(),
         };
         if let Err(error) = writer.write_all(framed::raw(kind::GOSSIP, &payload)).await {

@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use prost::Message;
 use qmesh_discovery::Protocol as GossipProtocol;
-use qmesh_transport::{Channel, ChannelWriter, CloseCode, Credentials, NodeId, Session};
+use qmesh_transport::{Channel, ChannelWriter, CloseCode, Credentials, NodeId, Role, Session};
 use tokio::time::timeout;
 
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     wire::{
         frame::{Frames, RawFrame, kind},
         framed,
-        link::{Link, PeerFeatures},
+        link::Link,
         messages::{Hello, PROTOCOL},
         path_kind::PathKind,
         rank::{Dial, LostDials, Rank},
@@ -28,28 +28,13 @@ pub(crate) const FIRST_FRAME_MAX: usize = 128 * 1024;
 
 /// The prefix of the feature that names the node's gossip protocol.
 const GOSSIP: &str = "gossip/";
-/// A node with this feature answers queries about itself.
-const QUESTIONS: &str = "questions";
 /// A node with this feature issues certificates on request. When followed by a slash and an id, the feature
-/// names the signing key.
+/// names the signing key. 0.1.4 needs both forms.
 const ISSUES: &str = "issues";
-/// A node with this feature releases keys when another instance claims them. The number is the version of the
-/// hash that assigns keys to owners (`call/key.rs`). A node with a newer hash announces both, and uses the
-/// newer one only for services whose instances all support it.
-const KEYS: &str = "keys/1";
-/// A node with this feature answers and forwards queries about keys.
-const KEY_QUESTIONS: &str = "keys/asks";
-/// A node with this feature can agree to close an idle session.
-const IDLE_CLOSE: &str = "rest";
-/// A node with this feature accepts relayed sessions, and takes part in hole punching.
-const RELAYED: &str = "relayed";
-/// A node with this feature accepts renewed certificates on an open session, and ids that a new key has
-/// inherited.
-const PROOFS: &str = "proofs";
-/// A node with this feature knows every condition of a trace filter, and the queries for logs and history.
-const SEARCH: &str = "search";
-/// A node with this feature reads compressed gossip. Pulses are never compressed.
-const ZSTD: &str = "zstd";
+/// What every node announces since 0.1.4. A node that lacks one of them is refused. 0.1.4 checks each before it
+/// uses that part of the protocol, so the list must stay while its nodes can join.
+const BASELINE: [&str; 8] =
+    ["questions", "keys/1", "keys/asks", "rest", "relayed", "proofs", "search", "zstd"];
 
 /// A session whose peer has sent its hello, with the control channel.
 #[derive(Debug)]
@@ -118,7 +103,7 @@ pub(crate) async fn introduce(
         if !theirs.refused.is_empty() {
             return Err(HelloError::RefusedByPeer(theirs.refused));
         }
-        check(own, &theirs).map_err(HelloError::Refused)?;
+        check(own, session.peer().role(), &theirs).map_err(HelloError::Refused)?;
         let rank = rank(&*session, &theirs, Dial::Ours(own.dial), own.lost);
         Ok(greeted_session(Arc::clone(&session), rank, theirs, frames, writer))
     };
@@ -139,7 +124,7 @@ pub(crate) async fn receive(
         let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
         let theirs = read_hello(&mut frames).await?;
         let is_older = current.is_some_and(|current| theirs.incarnation < current);
-        let refused = match check(own, &theirs) {
+        let refused = match check(own, session.peer().role(), &theirs) {
             Err(reason) => Some(HelloError::Refused(reason)),
             Ok(()) => is_older.then(|| HelloError::SameKey(session.peer().name().to_owned())),
         };
@@ -184,11 +169,7 @@ async fn read_hello(frames: &mut Frames) -> Result<Hello, HelloError> {
 
 /// Builds the hello message. `refused` is the reason for refusing the session, or empty.
 pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
-    let features = |protocol| {
-        let fixed = [QUESTIONS, KEYS, KEY_QUESTIONS, IDLE_CLOSE, RELAYED, PROOFS, SEARCH];
-        let zstd = (protocol != GossipProtocol::Pulse).then_some(ZSTD);
-        [format!("{GOSSIP}{protocol}")].into_iter().chain(fixed.into_iter().chain(zstd).map(str::to_owned))
-    };
+    let features = |protocol| [format!("{GOSSIP}{protocol}")].into_iter().chain(BASELINE.map(str::to_owned));
     let issues = own.issues.into_iter().flat_map(|signer| [ISSUES.to_owned(), format!("{ISSUES}/{signer}")]);
     Hello {
         protocol: PROTOCOL,
@@ -208,7 +189,7 @@ pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
 ///
 /// # Errors
 /// The reason for the incompatibility.
-fn check(own: LocalHello<'_>, theirs: &Hello) -> Result<(), String> {
+fn check(own: LocalHello<'_>, their_role: Role, theirs: &Hello) -> Result<(), String> {
     let (Hello { name, protocol, mesh, .. }, own_name) = (theirs, own.credentials.name());
     if *protocol != PROTOCOL {
         return Err(format!(
@@ -226,6 +207,12 @@ fn check(own: LocalHello<'_>, theirs: &Hello) -> Result<(), String> {
             "{name} gossips with {their_protocol}, {own_name} with {own}; all nodes of a mesh must use the same protocol"
         ));
     }
+    let is_announced = |feature: &str| theirs.features.iter().any(|announced| announced == feature);
+    if their_role == Role::Node && !BASELINE.into_iter().all(is_announced) {
+        return Err(format!(
+            "{name} runs a version of qmesh before 0.1.4, which {own_name} does not support; run 0.1.4 on all nodes first"
+        ));
+    }
     Ok(())
 }
 
@@ -241,24 +228,9 @@ fn greeted_session(
     writer: ChannelWriter,
 ) -> GreetedSession {
     let name = session.peer().name().to_owned();
-    let has = |feature| theirs.features.iter().any(|theirs| theirs == feature);
-    let features = PeerFeatures {
-        questions: has(QUESTIONS),
-        issues: has(ISSUES),
-        signer: theirs
-            .features
-            .iter()
-            .find_map(|feature| feature.strip_prefix(ISSUES)?.strip_prefix('/')?.parse().ok()),
-        keys: has(KEYS),
-        key_questions: has(KEY_QUESTIONS),
-        idle_close: has(IDLE_CLOSE),
-        relayed: has(RELAYED),
-        proofs: has(PROOFS),
-        search: has(SEARCH),
-        zstd: has(ZSTD),
-        exact: theirs.codecs.iter().any(|codec| codec == Codec::Exact.name()),
-    };
-    GreetedSession { link: Arc::new(Link::new(session, rank, features)), name, frames, writer }
+    let signer_of = |feature: &String| feature.strip_prefix(ISSUES)?.strip_prefix('/')?.parse().ok();
+    let signer = theirs.features.iter().find_map(signer_of);
+    GreetedSession { link: Arc::new(Link::new(session, rank, signer)), name, frames, writer }
 }
 
 fn protocol_error(error: impl std::fmt::Display) -> HelloError {
@@ -286,7 +258,8 @@ mod tests {
             timeout,
         };
         let (chitchat, pulse) = (Some(GossipProtocol::Chitchat), Some(GossipProtocol::Pulse));
-        let check_pair = |ours, theirs| check(own(&one, ours), &hello(own(&other, theirs), String::new()));
+        let check_pair =
+            |ours, theirs| check(own(&one, ours), Role::Client, &hello(own(&other, theirs), String::new()));
         assert_eq!(
             check_pair(chitchat, pulse).unwrap_err(),
             "other gossips with pulse, one with chitchat; all nodes of a mesh must use the same protocol"

@@ -46,7 +46,7 @@ impl NodeInner {
 
 /// Resolves when both nodes have agreed that the session is not needed.
 pub(super) async fn wait_for_agreement(node: &NodeInner, peer: &Peer, link: &Link) {
-    if !link.features.idle_close || link.rank().path == PathKind::Pipes {
+    if link.rank().path == PathKind::Pipes {
         return pending().await;
     }
     let (mut used_at, mut written) = (Instant::now(), 0);

@@ -3,12 +3,11 @@
 //!
 //! A renewal does not replace sessions, because that would abort their streams. Instead, a node sends its new
 //! chain on each control channel, and signs the receiver's id with the certified key. Only that receiver sees
-//! the signature, so the thief of an old key cannot extend a session with a chain copied from gossip. Older
-//! versions send no proof. They never change their key, so the chain in their gossip record serves as one.
+//! the signature, so the thief of an old key cannot extend a session with a chain copied from gossip.
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use qmesh_transport::{CertificateRefused, CloseCode, Credentials, NodeId, PeerIdentity};
+use qmesh_transport::{CertificateRefused, CloseCode, Credentials, NodeId, PeerIdentity, Role};
 use tokio::time::sleep;
 
 use crate::{
@@ -62,9 +61,9 @@ impl NodeInner {
     }
 }
 
-/// Sends this node's chain, unless the peer already has it.
+/// Sends this node's chain, unless the peer already has it or is a control client.
 fn send_own(node: &NodeInner, link: &Link) {
-    if link.features.proofs && link.proofs.mark_sent(node.credentials_changed.count()) {
+    if link.session().peer().role() == Role::Node && link.proofs.mark_sent(node.credentials_changed.count()) {
         let proof = proof_for(link.session().peer().id(), &node.current_credentials());
         control::send(&link.control, Kind::Proof(proof));
     }
@@ -97,14 +96,10 @@ fn check(node: &NodeInner, link: &Link) -> Result<PeerIdentity, CertificateRefus
         let peer = own.verify_chain(&proof.certificates, now).ok()?;
         peer.verify_signature(&signed_message(own.id()), &proof.signature).then_some(peer)
     });
-    let announced = || {
-        let peer = verdict.is_err().then(|| node.gopher_map().identity_of(proven.id()))??;
-        (peer.key_id() == proven.key_id()).then_some(peer)
-    };
     let is_same_owner = |peer: &PeerIdentity| {
         (peer.id(), peer.role(), peer.name()) == (proven.id(), proven.role(), proven.name())
     };
-    match offered.or_else(announced).filter(is_same_owner) {
+    match offered.filter(is_same_owner) {
         Some(newer) => {
             link.proofs.accept(newer.clone());
             Ok(newer)

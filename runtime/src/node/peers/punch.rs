@@ -120,7 +120,7 @@ fn flood(node: &NodeInner, message: &Rendezvous, except: NodeId) {
 /// Sends a message, unless the control channel is full. Dropping it is harmless, because the next attempt
 /// sends a new one.
 fn send_on(link: &Link, message: &Rendezvous) {
-    if link.features.relayed && !link.control.is_full() {
+    if !link.control.is_full() {
         control::send(&link.control, Kind::Rendezvous(message.clone()));
     }
 }
@@ -153,16 +153,10 @@ impl NodeInner {
         }
     }
 
-    /// Whether `from` has signed the message. While the mesh has a node of an earlier version, that node may have
-    /// sent or forwarded it without a signature.
+    /// Whether `from` has signed the message.
     fn is_authentic(&self, from: NodeId, message: &Rendezvous) -> bool {
-        let gossip = self.gopher_map();
-        if message.signature.is_empty() {
-            return self.snapshot().nodes().any(|record| gossip.predates_signed_rendezvous(record.id));
-        }
-        gossip
-            .identity_of(from)
-            .is_some_and(|it| it.verify_signature(&message.signed_bytes(), &message.signature))
+        let sender = self.gopher_map().identity_of(from);
+        sender.is_some_and(|sender| sender.verify_signature(&message.signed_bytes(), &message.signature))
     }
 
     fn handle_step(self: &Arc<Self>, from: NodeId, step: Step, mut addresses: Vec<Address>) {

@@ -84,9 +84,6 @@ impl NodeInner {
             return Err("the node does not relay");
         }
         let link = self.direct_link(to).filter(|_| from != to).ok_or(NO_SESSION)?;
-        if !link.features.relayed {
-            return Err("the peer's version of qmesh does not support relaying");
-        }
         let Some(permit) = self.relay_usage.admit(from, self.config().limits.relayed_sessions) else {
             self.relay_usage.refused.fetch_add(1, Relaxed);
             let event = || MeshEvent::RelayFull { from: self.name_of(from), to: self.name_of(to) };
