@@ -72,19 +72,6 @@ impl Flow {
         Each { limit: None, start: Box::new(start) }
     }
 
-    /// Like [`each`](Self::each), but a replay notices only if the number of items has changed.
-    #[deprecated(
-        note = "use `each`, which blocks a run whose items have changed; running runs can switch to it"
-    )]
-    pub fn all<'a, I: Send + 'a, T: Send + 'a>(
-        &'a mut self,
-        name: &'a str,
-        items: impl IntoIterator<Item = I>,
-        branch: impl AsyncFnOnce(&mut Self, I) -> Result<T, Stop> + for<'f> Function<'f, I, T> + Clone + 'a,
-    ) -> BoxFuture<'a, Result<Vec<T>, Stop>> {
-        self.fork_items(Entry::new(Kind::All, name), (0..).zip(items).collect(), branch)
-    }
-
     /// Like [`each`](Self::each), for two different branches.
     #[expect(clippy::missing_panics_doc, reason = "the invariant is this module's own")]
     pub fn join<'a, A: Send + 'a, B: Send + 'a>(

@@ -34,6 +34,9 @@ struct Group<'f, 'a> {
     unstarted: Enumerate<vec::IntoIter<Erased<'a>>>,
     /// How many more branches may run now.
     room: usize,
+    /// Whether the journal has the hash of the items. A fork that `Flow::all` of 0.1.4 has stored lacks it, and its
+    /// branches are labelled by position, like those of a `join`.
+    has_items: bool,
     /// The branches that have ended in their first poll.
     ended: VecDeque<Ended>,
     running: FuturesUnordered<BoxFuture<'a, Ended>>,
@@ -122,6 +125,7 @@ impl<'f, 'a> Group<'f, 'a> {
             unstarted: branches.into_iter().enumerate(),
             // A replay has to start the branches at the same moments, whatever the code says now.
             room: fork.read(|entry| entry.width).unwrap_or(usize::MAX),
+            has_items: fork.read(|entry| entry.content != 0),
             ended: VecDeque::new(),
             running: FuturesUnordered::new(),
         }
@@ -147,6 +151,7 @@ impl<'f, 'a> Group<'f, 'a> {
     /// Runs a branch up to its first operation. `FuturesUnordered` alone could yield before that.
     fn start(&mut self, index: usize, Erased { label, run }: Erased<'a>) {
         let execution = &self.parent.execution;
+        let label = if self.has_items { label } else { index as u64 };
         let state = BranchState::new(mix(self.parent.state.lineage.get(), label));
         let flow = Flow {
             execution: Arc::clone(execution),

@@ -5,7 +5,7 @@ use std::future::ready;
 use qmesh_workflows::{Flow, RunStatus, Stop, WorkflowServer, testing::replay};
 use tokio::time::{sleep, timeout};
 
-use crate::fixture::{MAIN, Notes, SECOND, Site, blocked, effect, end, ledger, note, simulate, until};
+use crate::fixture::{MAIN, Notes, SECOND, Site, blocked, end, ledger, note, simulate, until};
 
 const ORIGINAL: &str = "a b call:1 number fork wait z";
 
@@ -161,30 +161,6 @@ fn a_patch_that_a_run_has_declined_stays_declined_at_its_other_places() {
             run.signal("go", &()).await.unwrap();
             assert_eq!(end(&run).await, output);
         }
-    });
-}
-
-#[test]
-fn a_running_run_can_switch_from_all_to_each() {
-    async fn mail(flow: &mut Flow, seconds: u32) -> Result<String, Stop> {
-        effect(flow, &seconds.to_string(), seconds * SECOND).await?;
-        Ok(seconds.to_string())
-    }
-    #[expect(deprecated, reason = "released programs use it")]
-    async fn with_all(flow: &mut Flow, _: u32) -> Result<String, Stop> {
-        Ok(flow.all("mail", 0..3_u32, mail).await?.concat())
-    }
-    async fn with_each(flow: &mut Flow, _: u32) -> Result<String, Stop> {
-        Ok(flow.each("mail", 0..3_u32, mail).await?.concat())
-    }
-    simulate(async || {
-        let site = Site::of(|| MAIN.server(with_all)).await;
-        let run = site.start("a", 0).await;
-        sleep(3 * SECOND / 2).await;
-        site.deploy(|| MAIN.server(with_each)).await;
-        assert_eq!(end(&run).await, "012");
-        assert_eq!(site.notes.lock().len(), 4, "only the open step is repeated");
-        assert!(site.keys().values().all(|keys| keys.len() == 1));
     });
 }
 

@@ -1,6 +1,6 @@
-//! Stored runs of each format. Commit cc31c7e8 has written `journal-1.jsonl`.
+//! Stored runs of each format. Version 0.1.3 has written `journal-1.jsonl`.
 
-use std::{collections::BTreeSet, env, fs, future::ready};
+use std::{collections::BTreeSet, env, fs, future::ready, time::Duration};
 
 use bytes::Bytes;
 use data_encoding::BASE64;
@@ -14,7 +14,7 @@ use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     faults::place,
-    fixture::{CHILD, MAIN, Notes, SECOND, Site, end, ledger, refused, simulate, until},
+    fixture::{CHILD, MAIN, Notes, SECOND, Site, effect, end, ledger, refused, simulate, until},
     order,
 };
 
@@ -123,6 +123,75 @@ fn the_steps_and_children_of_format_1_keep_their_ids_when_a_resumption_renumbers
         assert_eq!(site.lines("b").await, ["ship"]);
         assert_eq!(site.keys()["charge"].len(), 1);
     });
+}
+
+#[test]
+fn a_half_finished_fork_of_all_continues_under_each() {
+    for format in [1, 2] {
+        simulate(async || {
+            let site = Site::of(|| MAIN.server(mail_with_all)).await;
+            if format == 1 {
+                site.restore(backup_of_the_waiting_run(2)).await;
+            } else {
+                site.start("b", 0).await;
+            }
+            let run = MAIN.run(site.caller(), "b");
+            until(&run, RunStatus::Running).await;
+            site.wait_for_notes(2).await;
+            sleep(SECOND).await;
+            assert!(site.export("b").await.starts_with(&format!(r#"{{"format":{format},"#)));
+
+            site.deploy(|| MAIN.server(mail_with_each)).await;
+            assert_eq!(end(&run).await, "02");
+            let notes = site.notes.lock().clone();
+            let mut effects = Vec::from_iter(notes.iter().map(|note| note.split_once(": ").unwrap().0));
+            effects.sort_unstable();
+            assert_eq!(effects, ["0", "2", "2", "report"], "only the open step is repeated");
+            assert!(site.keys().values().all(|keys| keys.len() == 1), "{notes:?}");
+        });
+    }
+}
+
+#[test]
+fn a_restored_fork_of_all_gives_later_steps_the_same_keys_under_each() {
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(mail_with_all)).await;
+        let run = site.start("b", 0).await;
+        sleep(SECOND).await;
+        let backup = site.back_up().await;
+        assert_eq!(end(&run).await, "02");
+
+        site.deploy(|| MAIN.server(mail_with_each)).await;
+        site.restore(backup).await;
+        assert_eq!(end(&run).await, "02");
+        let notes = site.notes.lock().clone();
+        assert_eq!(notes.iter().filter(|note| note.starts_with("report")).count(), 2, "{notes:?}");
+        assert!(site.keys().values().all(|keys| keys.len() == 1), "{notes:?}");
+    });
+}
+
+/// `Flow::all` of 0.1.3 and 0.1.4 has stored two items exactly as `join` stores its branches.
+async fn mail_with_all(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+    flow.now("ordered").await;
+    flow.call("reserve", ledger(flow).add("reserve")).await?;
+    let fast = async |flow: &mut Flow| mail(flow, 0).await;
+    let slow = async |flow: &mut Flow| mail(flow, 2).await;
+    let (first, second) = flow.join("mail", fast, slow).await?;
+    effect(flow, "report", Duration::ZERO).await?;
+    Ok(format!("{first}{second}"))
+}
+
+async fn mail_with_each(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+    flow.now("ordered").await;
+    flow.call("reserve", ledger(flow).add("reserve")).await?;
+    let sent = flow.each("mail", [0_u32, 2], mail).await?;
+    effect(flow, "report", Duration::ZERO).await?;
+    Ok(sent.concat())
+}
+
+async fn mail(flow: &mut Flow, seconds: u32) -> Result<String, Stop> {
+    effect(flow, &seconds.to_string(), seconds * SECOND).await?;
+    Ok(seconds.to_string())
 }
 
 /// The run `b` of format 1 with its first entries, as `qmesh state export` writes it.

@@ -1,4 +1,4 @@
-//! Properties of generated workflows. Even seeds use only the API of commit cc31c7e8, with `each` for its `all`.
+//! Properties of generated workflows. Even seeds use neither the limit of `each` nor the arguments of steps.
 //!
 //! `QMESH_SEEDS` sets the number of seeds. With `QMESH_EVERY_COMMIT`, the faults strike at each commit, not at a sample.
 
@@ -52,14 +52,14 @@ fn with_scenario(seed: u64, test: impl AsyncFn(&Scenario)) {
 }
 
 impl Scenario {
-    fn has_only_released_api(&self) -> bool {
+    fn has_only_basic_api(&self) -> bool {
         self.seed.is_multiple_of(2)
     }
 
     async fn start(&self, has_shared_state: bool) {
         let random = &Random::new(self.seed);
-        let has_only_released_api = self.has_only_released_api();
-        let generator = Generator { random, has_only_released_api, has_shared_state, has_signals: true };
+        let has_only_basic_api = self.has_only_basic_api();
+        let generator = Generator { random, has_only_basic_api, has_shared_state, has_signals: true };
         // Every third seed nests deeper.
         let depth = if self.seed % 3 == 2 { 3 } else { 2 };
         for id in IDS {
@@ -190,7 +190,7 @@ fn after_a_restore_no_key_names_another_effect() {
     for seed in chosen_seeds(60) {
         with_scenario(seed, async |scenario| {
             // A step can depend on shared state only if it declares its arguments.
-            scenario.start(!scenario.has_only_released_api()).await;
+            scenario.start(!scenario.has_only_basic_api()).await;
             let backing_up = async {
                 sleep(scenario.world.random.duration()).await;
                 scenario.site.back_up().await

@@ -50,7 +50,7 @@ pub(super) struct Random {
 pub(super) struct Generator<'a> {
     pub(super) random: &'a Random,
     /// Without the limit of `each`, and the arguments of steps.
-    pub(super) has_only_released_api: bool,
+    pub(super) has_only_basic_api: bool,
     pub(super) has_shared_state: bool,
     pub(super) has_signals: bool,
 }
@@ -84,7 +84,7 @@ impl Generator<'_> {
     }
 
     fn operation(self, depth: u32) -> Operation {
-        let declares = !self.has_only_released_api;
+        let declares = !self.has_only_basic_api;
         match self.random.below(if depth == 0 { 8 } else { 13 }) {
             0 if self.has_shared_state => Operation::Take { declares },
             1 if self.has_shared_state => Operation::Share { declares },
@@ -103,7 +103,7 @@ impl Generator<'_> {
             0 => Operation::Join(branch(), branch()),
             1 => Operation::Race(branch(), branch()),
             kind => {
-                let has_limit = kind == 2 && !self.has_only_released_api;
+                let has_limit = kind == 2 && !self.has_only_basic_api;
                 let limit = has_limit.then(|| 1 + usize::from(self.random.below(2)));
                 Operation::Each { count: 2 + self.random.below(2), limit, body: branch() }
             }
