@@ -76,7 +76,7 @@ async fn try_call(catalog: &Catalog, request: Request, responder: &mut Responder
     let mut converter = contract.converter(method).prefer_binary();
     let encode = |converter| encode_arguments(converter, &service, method, format, arguments.clone());
     let upload = upload.map(|items| encode_upload(&callee, method, converter.codec(), format, items));
-    // A Rust type can have another form in MessagePack than its description shows, and older nodes lack that codec.
+    // A Rust type can have another form in MessagePack than its description shows, and a raw server may lack that codec.
     let may_use_json = upload.is_none()
         && converter.codec() == Codec::Exact
         && contract.description().mark(PACKAGE_MARK).is_none();

@@ -77,7 +77,6 @@ impl Offering {
     pub(crate) fn limits(&self) -> Limits {
         Limits {
             concurrency: self.concurrency.map_or(1, |count| count.get() as usize),
-            // Older packages do not say whether their program has set the limit.
             is_strict: self.strict.unwrap_or(true),
             exclusive_timeout: self.exclusive_timeout_ms.map(|millis| Duration::from_millis(millis.0)),
             warms_up: self.warm_up == Some(true),

@@ -1,4 +1,4 @@
-"""Indexes, warm-ups, the data of errors, messages in commits, and nodes that lack these."""
+"""Indexes, warm-ups, the data of errors, and messages in commits."""
 
 import asyncio
 import os
@@ -9,9 +9,8 @@ from typing import Any, Literal
 
 import pytest
 import qmesh
-from qmesh import Code, _indexes, _worker
+from qmesh import Code, _indexes
 from qmesh.testing import TemporaryNode
-from runner import relay
 from support import eventually
 
 
@@ -165,18 +164,6 @@ async def test_a_warm_up_is_retried_and_precedes_all_calls_once(qmesh_node: Temp
         assert await qmesh.client(Cache, fail_fast=True).count() == 2
         os.kill(node.pid, signal.SIGKILL)
         await eventually(count, 2)
-
-
-async def test_an_older_node_is_named_with_a_remedy(qmesh_node: TemporaryNode) -> None:
-    async with qmesh.serve(OldPerson):
-        (await _worker.current().connect()).attachment.welcome.features = ()
-        for served, feature in [(relay, "workflows"), (Person, "indexes"), (Account, "error_data")]:
-            with pytest.raises(qmesh.StartError, match=f"`{feature}`; stop all processes"):
-                async with qmesh.serve(served):
-                    pass
-        for call in (relay.start("a", None), qmesh.find(Person, "city", "").page(1)):
-            with pytest.raises(qmesh.Failure, match="older than its package"):
-                await call
 
 
 def test_a_mark_in_the_wrong_place_is_refused() -> None:

@@ -244,10 +244,9 @@ asyncio.run(main())
         assert printed == ["shop by default", "configured: shop later", "shop by default again", "shop apart"]
 
 
-@pytest.mark.parametrize("takes_logs", [False, True])
-async def test_a_flood_is_cut_and_an_older_node_gets_no_records(takes_logs: bool) -> None:
+async def test_a_flood_is_cut() -> None:
     ours, theirs = socket.socketpair()
-    connection = Connection(Attachment(ours, Address("", 0), _frames.Welcomed("test", 1000, takes_logs)))
+    connection = Connection(Attachment(ours, Address("", 0), _frames.Welcomed("test", 1000)))
     await connection.loop.create_connection(lambda: connection, sock=ours)
     for is_error in [False] * (WAITING_RECORDS_MAX + 7) + [True]:
         if connection.admits_record(is_error=is_error):
@@ -259,8 +258,8 @@ async def test_a_flood_is_cut_and_an_older_node_gets_no_records(takes_logs: bool
         while (frame := msgspec.msgpack.decode(stream.read(int.from_bytes(stream.read(4))))) != [_frames.PONG]:
             frames.append(frame)
     await connection.closed
-    assert [frame[2] for frame in frames] == (["info"] * WAITING_RECORDS_MAX + ["error", "warn"] if takes_logs else [])
-    assert not takes_logs or frames[-1][4].startswith("7 log records")
+    assert [frame[2] for frame in frames] == ["info"] * WAITING_RECORDS_MAX + ["error", "warn"]
+    assert frames[-1][4].startswith("7 log records")
 
 
 def test_the_sdk_s_sampler_decides_although_the_nodes_retain_the_trace(site: Site) -> None:

@@ -23,7 +23,9 @@ def test_the_vectors_are_encoded_and_decoded() -> None:
     for vector in vectors:
         data, frame = bytes.fromhex(vector["hex"]), vector["frame"]
         assert _frames.encode(tuple(frame)) == data, vector["name"]
-        if frame[0] not in (_frames.HELLO, _frames.CALL, _frames.PONG, _frames.LOG):
+        if frame[0] == _frames.WELCOME:
+            assert _frames.decode(data[4:]) == _frames.Welcome(_frames.Welcomed(frame[1]["node"], frame[1]["frame_bytes_max"]))
+        elif frame[0] not in (_frames.HELLO, _frames.CALL, _frames.PONG, _frames.LOG):
             read = msgspec.msgpack.decode(msgspec.msgpack.encode(_frames.decode(data[4:])))
             assert read[: len(frame)] == frame[: len(read)], vector["name"]
 

@@ -1,4 +1,4 @@
-"""Messages, maps and untyped calls keep their values, and an idempotency key outlasts an upgrade."""
+"""Messages, maps and untyped calls keep their values, and an idempotency key belongs to its arguments."""
 
 import asyncio
 import math
@@ -89,11 +89,10 @@ class Patched:
 
 
 @pytest.mark.parametrize("data", [None, b"\xff"])
-async def test_a_call_from_before_the_upgrade_is_repeated(data: bytes | None) -> None:
+async def test_a_repeated_call_needs_equal_arguments(data: bytes | None) -> None:
     patch, ids, key = Patch(name="a"), {8, 1}, repr(data)
     async with qmesh.serve(Patched):
-        # Earlier versions sent unset fields, and sets in the order of their iteration.
-        assert await qmesh.client("test.Patched", key=key, idempotency_key="1").update(patch=patch.model_dump(), ids=list(ids), data=data) == 1
-        assert await qmesh.client(Patched, key=key, idempotency_key="1").update(patch, ids, data) == 1
+        for _ in range(2):
+            assert await qmesh.client(Patched, key=key, idempotency_key="1").update(patch, ids, data) == 1
         with pytest.raises(qmesh.Failure, match="other arguments"):
             await qmesh.client(Patched, key=key, idempotency_key="1").update(patch, {2}, data)

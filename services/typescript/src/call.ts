@@ -5,7 +5,6 @@ import { AsyncResource } from "node:async_hooks";
 import { asDeclared } from "./arguments.js";
 import { serviceError } from "./error-data.js";
 import { type CallError, codeName, Failure, marked, messageOf, type Outcome, StreamError } from "./errors.js";
-import type { Feature } from "./features.js";
 import { Invocation } from "./invocation.js";
 import { camelCase } from "./names.js";
 import { type CallOptions, wireOptions } from "./options.js";
@@ -33,8 +32,6 @@ export interface Target {
   readonly oneWay?: boolean;
   /** The schema of the data of the method's errors. */
   readonly errorData?: Schema;
-  /** What the node must have for this call. */
-  readonly features?: readonly Feature[];
 }
 
 const badReply = (issues: string) => new Failure("unknown", "badReply", "INTERNAL", `the result is invalid: ${issues}`);
@@ -134,8 +131,6 @@ export class Call {
   /** Writes the first frame, once the session is attached. */
   transmit(): void {
     const session = this.#session!;
-    const lack = this.target.features && session.lack(this.target.features);
-    if (lack) return this.fail(lack);
     if (this.#waiting) {
       clearTimeout(this.#waiting.timer);
       this.#wire!.timeout_ms = Math.max(0, Math.ceil(this.#waiting.deadline - performance.now()));

@@ -24,13 +24,10 @@ export interface Listener {
 export class Connection {
   /** Resolves after `WELCOME`, or with the cause if the connection closes first. Rejects if the host refuses. */
   readonly opened: Promise<Error | undefined>;
-  /** What the node has beyond the first version of the protocol. */
-  features: readonly string[] = [];
   readonly #socket: Socket;
   readonly #writer = new Writer();
   readonly #reader: Reader;
   #isFlushDue = false;
-  #takesLogs = false;
 
   constructor(address: Address, linger: number, listener: Listener) {
     let isWelcome = false;
@@ -44,8 +41,6 @@ export class Connection {
       if (frame[0] !== WELCOME) throw new Error("the first frame is no WELCOME");
       isWelcome = true;
       this.#reader.frameBytesMax = Number(frame[1].frame_bytes_max);
-      this.#takesLogs = frame[1].logs === true;
-      this.features = frame[1].features ?? [];
       listener.welcome(this);
       resolve(undefined);
     });
@@ -70,9 +65,9 @@ export class Connection {
     setImmediate(this.#flush);
   }
 
-  /** Sends a `LOG` frame, unless the node is too old for it or is behind. */
+  /** Sends a `LOG` frame, unless the node is behind. */
   sendRecord(frame: unknown[]): void {
-    if (this.#takesLogs && this.#socket.writableLength <= UNREAD_BYTES_MAX) this.send(frame);
+    if (this.#socket.writableLength <= UNREAD_BYTES_MAX) this.send(frame);
   }
 
   keepProcessAlive(isNeeded: boolean): void {

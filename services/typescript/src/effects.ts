@@ -34,8 +34,6 @@ export function afterCommit<A>(
 /** Sends a message to a mailbox once this turn has committed, also after a crash. A turn that fails sends nothing. */
 export function sendAfterCommit(mailbox: string, payload: Payload, options: Omit<SendOptions, "signal" | "timeout"> = {}): void {
   const turn = writingTurn("sendAfterCommit");
-  const lack = (scopes.getStore() as Invocation).session.lack(["commit_messages"]);
-  if (lack) throw lack;
   checkKeys(options, ["id", "key", "delay", "ttl", "contentType", "headers"]);
   (turn.messages ??= []).push(encode(wireMessage(mailbox, payload, options)));
 }

@@ -5,7 +5,7 @@ import { type CallOptions, checkKeys } from "./options.js";
 import { HOST } from "./protocol.js";
 import { call } from "./worker.js";
 
-const FIND: Target = { service: HOST, method: "find", download: false, features: ["indexes"] };
+const FIND: Target = { service: HOST, method: "find", download: false };
 const PAGE_KEYS_MAX = 1000;
 
 export interface FindOptions extends Pick<CallOptions, "signal"> {

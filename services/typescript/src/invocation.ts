@@ -3,7 +3,6 @@
 import type { Context } from "./context.js";
 import { CallError, codeName, codeNumber, dataOf, Failure, isInternal, marked, StatusError, StreamError } from "./errors.js";
 import { logException } from "./exceptions.js";
-import type { Feature } from "./features.js";
 import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, REPLY } from "./protocol.js";
 import type { Schema } from "./schema.js";
 import { Scope, scopes } from "./scope.js";
@@ -25,8 +24,6 @@ export interface Offer {
   /** The operation of the host that makes the offer, and its arguments. */
   readonly operation: string;
   readonly terms: object;
-  /** What the node must have for this offer. */
-  readonly features?: readonly Feature[];
   /** Runs whenever a node has accepted the offer under this number. */
   readonly accepted?: (session: Session, id: number) => void;
   /** Returns true if it answers an `INVOKE` itself, without a handler. */

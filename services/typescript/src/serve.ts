@@ -3,7 +3,6 @@
 import type { Contract, Implementation } from "./contract.js";
 import { describe } from "./description.js";
 import type { Definition } from "./entity.js";
-import type { Feature } from "./features.js";
 import type { Handler } from "./invocation.js";
 import { snakeCase } from "./names.js";
 import { milliseconds } from "./options.js";
@@ -75,20 +74,10 @@ async function serveContract(contract: Contract, given: any, { concurrency, excl
       warm_up: warmUp && true,
       service: describe(contract, entity),
     },
-    features: featuresOf(contract, entity, warmUp),
     accepted: warmUp && warmingUp(contract.name, warmUp),
     handler: (method) => (typeof method === "number" ? handlers[method] : reminder(entity, method)),
     begin,
   });
-}
-
-function featuresOf(contract: Contract, entity: Definition | undefined, warmUp: WarmUp | undefined): Feature[] {
-  const features: Feature[] = [];
-  if (Object.values(contract.methods).some((method) => method.errorData)) features.push("error_data");
-  if (entity?.indexes) features.push("indexes");
-  if (entity?.schedules) features.push("schedules");
-  if (warmUp) features.push("warm_up");
-  return features;
 }
 
 /** Lists the methods that reminders and schedules run. */

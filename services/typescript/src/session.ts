@@ -6,12 +6,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import type { Call } from "./call.js";
 import { Connection, type Listener } from "./connection.js";
 import { Failure, messageOf } from "./errors.js";
-import { type Feature, lackOf } from "./features.js";
 import { Invocation, type Offer } from "./invocation.js";
 import { type Command, launch } from "./launch.js";
 import { FAILURE, type Frame, INVOKE, PING, PONG } from "./protocol.js";
 import type { Settings } from "./settings.js";
-import { checkForStrandedState } from "./stranded.js";
 
 /** How often to run the command if its node turns out to be shutting down. */
 const ATTACH_ATTEMPTS = 10;
@@ -21,8 +19,6 @@ export interface Attachment extends Command {
   signals: boolean;
   /** The source of `flags`. */
   settings: Settings;
-  /** The settings of the last call of `configure`. */
-  latest?: Settings;
   /** The settings of a test node that `configure` cannot change. */
   pinned?: Settings;
 }
@@ -54,12 +50,6 @@ export class Session implements Listener {
 
   get isAttached(): boolean {
     return this.#connection !== undefined;
-  }
-
-  /** Returns the failure for the first of these features that the attached node lacks. */
-  lack(features: readonly Feature[]): Failure | undefined {
-    const missing = features.find((feature) => this.#connection?.features.includes(feature) === false);
-    return missing && lackOf(missing);
   }
 
   send(frame: unknown[]): void {
@@ -129,7 +119,6 @@ export class Session implements Listener {
   }
 
   async #attach(attachment: Attachment): Promise<void> {
-    if (attachment.latest && !attachment.pinned) await checkForStrandedState(attachment.settings, attachment.latest);
     for (let attempt = 1; ; attempt++) {
       const fault = await new Connection(await launch(attachment), attachment.linger, this).opened;
       if (!fault) return;

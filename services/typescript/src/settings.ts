@@ -16,7 +16,7 @@ export function merged(...layers: (Settings | undefined)[]): Settings {
   return Object.fromEntries(entries.map(([name, value]) => [snakeCase(name).replaceAll("_", "-"), value]));
 }
 
-export function defaultName(): string {
+function defaultName(): string {
   return parse(process.argv[1] ?? "").name || "node";
 }
 

@@ -67,7 +67,7 @@ export async function testNode(settings: Settings = {}): Promise<TestNode> {
       await operate("run_reminder", { service: typeof service === "string" ? service : service.name, key, name: reminderName(name) });
     },
     async skipTime(duration) {
-      await operate("skip_time", { ms: milliseconds("the duration", duration ?? NaN) }, undefined, ["workflows"]);
+      await operate("skip_time", { ms: milliseconds("the duration", duration ?? NaN) });
     },
     async replayRuns(workflow, run, exported, options = {}) {
       return Number(await offerOnce(replayOffer(workflow, run, exported, options)));

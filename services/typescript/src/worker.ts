@@ -6,7 +6,6 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Call, type Target } from "./call.js";
 import { Failure, messageOf } from "./errors.js";
 import { leaveOnExit } from "./exit.js";
-import type { Feature } from "./features.js";
 import type { Offer } from "./invocation.js";
 import { type CallOptions, milliseconds } from "./options.js";
 import { HOST } from "./protocol.js";
@@ -54,7 +53,7 @@ let leaveCount = 0;
  */
 export function configure(settings: Settings, { linger, signals }: WorkerOptions = {}): void {
   const options = { linger: linger ?? configured?.linger, signals: signals ?? configured?.signals };
-  attachWith({ ...configured, ...attachmentFor(merged(configured?.settings, settings, configured?.pinned), options), latest: settings });
+  attachWith({ ...configured, ...attachmentFor(merged(configured?.settings, settings, configured?.pinned), options) });
 }
 
 export function attachmentFor(settings: Settings, { linger, signals = true }: WorkerOptions): Attachment {
@@ -96,8 +95,8 @@ export async function waitFor(target: Target, args: object, options: CallOptions
 }
 
 /** Runs an operation of the host, outside any handler's deadline. */
-export function operate(method: string, args: object, session?: Session, features?: readonly Feature[]): Promise<unknown> {
-  return new Call({ service: HOST, method, download: false, features }, args).start(undefined, () => session ?? attach()).answer;
+export function operate(method: string, args: object, session?: Session): Promise<unknown> {
+  return new Call({ service: HOST, method, download: false }, args).start(undefined, () => session ?? attach()).answer;
 }
 
 /** Makes an offer that lasts only until its operation returns. */
@@ -165,7 +164,7 @@ function attach(): Session {
 async function register(session: Session, id: number, offer: Offer): Promise<unknown> {
   session.offers.set(id, offer);
   try {
-    const answer = await operate(offer.operation, { offer: id, ...offer.terms }, session, offer.features);
+    const answer = await operate(offer.operation, { offer: id, ...offer.terms }, session);
     offer.accepted?.(session, id);
     return answer;
   } catch (error) {

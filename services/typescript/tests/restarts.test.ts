@@ -1,4 +1,4 @@
-// Workflows and other offers when their node dies or ends, and on a node that is too old for them.
+// Workflows and other offers when their node dies or ends.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -6,11 +6,10 @@ import process from "node:process";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { client, configure, contract, Entity, find, leave, sendAfterCommit, serve, workflow } from "@qmesh/node";
+import { client, configure, contract, leave, serve, workflow } from "@qmesh/node";
 import { testNode } from "@qmesh/node/testing";
 import { z } from "zod";
 
-import { Session } from "../dist/session.js";
 import { Handover } from "./programs/contracts.js";
 import { deferred, hosts, start, until } from "./support.js";
 
@@ -65,38 +64,6 @@ test("a run and its caller survive the replacement of the only worker", async (t
     // The workers' own hooks must run first.
     t.after(() => node.close());
   }
-});
-
-test("what an older node lacks is refused with a remedy", async (t) => {
-  t.mock.method(console, "error", () => {});
-  const { welcome } = Session.prototype;
-  t.mock.method(Session.prototype, "welcome", function (this: Session, connection: Parameters<Session["welcome"]>[0]) {
-    connection.features = [];
-    welcome.call(this, connection);
-  });
-  const node = await testNode();
-  t.after(() => node.close());
-  const lacks = (feature: string) => ({ message: new RegExp(`does not support ${feature}.*: stop all processes`) });
-  const Empty = contract("test.Empty", {});
-  const State = z.object({ city: z.string().default("") });
-  class Scheduled extends Entity(State, { schedules: { reset: { cron: "0 3 * * *" } } }) {
-    reset() {}
-  }
-  class Sender extends Entity(State) {
-    ping() {
-      sendAfterCommit("box", "text");
-    }
-  }
-
-  await assert.rejects(serve(workflow("test.Job"), () => {}), lacks("workflows"));
-  await assert.rejects(workflow("test.Job").start("a"), lacks("workflows"));
-  await assert.rejects(find(Empty, "city", "Oslo").page(1), lacks("indexes"));
-  await assert.rejects(serve(Empty, Entity(State, { indexes: { city: "city" } })), lacks("indexes"));
-  await assert.rejects(serve(Empty, Scheduled), lacks("schedules"));
-  await assert.rejects(serve(Empty, {}, { warmUp() {} }), lacks("warmUp"));
-  await assert.rejects(serve(contract("test.Data", { ping: { errorData: z.string() } }), { ping() {} }), lacks("errorData"));
-  await serve(Ping, Sender);
-  await assert.rejects(client(Ping, { key: "k" }).ping(), lacks("sendAfterCommit"));
 });
 
 test("an offer that is accepted while the worker leaves does not start another node", async (t) => {

@@ -11,7 +11,7 @@ use crate::pack::{NIL, Writer};
 
 /// The largest duration in a frame, in milliseconds. JavaScript decodes a larger integer as a `bigint`.
 const MILLIS_MAX: u32 = u32::MAX;
-/// What this host has beyond the first one of this version.
+/// The packages of 0.1.4 check these; remove with 0.1.6.
 const FEATURES: [&str; 6] = ["workflows", "indexes", "schedules", "warm_up", "error_data", "commit_messages"];
 
 /// Values are already encoded.
@@ -78,7 +78,7 @@ pub(crate) struct InvocationContext<'a> {
 struct Welcome<'a> {
     node: &'a str,
     frame_bytes_max: usize,
-    /// Tells the worker that this host reads `LOG`. An older one would close the connection.
+    /// The packages of 0.1.4 send no `LOG` without this; remove with 0.1.6.
     logs: bool,
     features: &'a [&'a str],
 }

@@ -175,7 +175,7 @@ fn with_code(code: Code, message: String) -> Failure {
     Status::new(if code == Code::Unavailable { Code::Internal } else { code }, message).into()
 }
 
-/// Reads `is_internal`, which older packages omit.
+/// Reads the optional `is_internal`.
 fn cause(frame: &mut Elements) -> Parsed<Option<Cause>> {
     Ok((frame.read::<Option<bool>>()? == Some(true)).then_some(Cause::Internal))
 }

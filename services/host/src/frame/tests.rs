@@ -128,7 +128,7 @@ fn the_host_reads_each_vector_of_a_worker() {
 }
 
 #[test]
-fn the_elements_that_older_packages_omit_are_optional() {
+fn awaited_and_is_internal_are_optional() {
     assert!(matches!(parse("nested_call"), WorkerFrame::Call(call) if !call.is_awaited));
     assert!(matches!(parse("awaited_call"), WorkerFrame::Call(call) if call.is_awaited));
     for name in ["abort", "internal_abort", "internal_failure"] {

@@ -13,7 +13,7 @@ from typing import IO
 
 import msgspec
 
-from . import _binary, _frames, _left_state, _node_log
+from . import _binary, _frames, _node_log
 from ._errors import StartError
 from ._settings import Settings
 
@@ -90,7 +90,6 @@ class Attachment:
 
 def attach(settings: Settings, known: Address | None = None) -> Attachment:
     """Tries a `known` address first, which saves running `qmesh host`."""
-    _left_state.check(settings)
     problem = ""
     for attempt in range(ATTEMPTS_MAX):
         address = known if known and attempt == 0 else _run_host(settings)

@@ -1,8 +1,8 @@
 """Makes calls: with or without streams, and within the call that is being handled."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
-from dataclasses import dataclass, replace
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator
+from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, TypeAlias
 
@@ -19,7 +19,6 @@ Duration: TypeAlias = float | timedelta
 Options: TypeAlias = dict[str, Any] | None
 #: The key of the metadata that says to whom an idempotency key belongs.
 SCOPE = "idempotency-scope"
-_KEY_REUSED = "the idempotency key was used for another method, other arguments"
 
 
 @dataclass(slots=True)
@@ -32,10 +31,6 @@ class Request:
     upload: Any = None
     item: Codec | None = None
     error_data: Codec | None = None
-    #: What an operation needs of the node.
-    feature: str | None = None
-    #: Encodes the arguments as earlier versions of this package did.
-    former_arguments: Callable[[], Raw] | None = None
 
 
 def milliseconds(duration: Duration) -> int:
@@ -59,8 +54,6 @@ async def call(request: Request) -> Any:
     connection = worker.connection
     if connection is None or not connection.is_open:
         connection = await _connect(worker, request)
-    if request.feature is not None:
-        connection.require(request.feature)
     id, answer = _begin(connection, request, None if request.item is None else {"upload": True})
     uploading = None if request.item is None else _upload(connection, id, request.upload, request.item)
     try:
@@ -71,11 +64,6 @@ async def call(request: Request) -> Any:
         raise
     except ServiceError as error:
         _read_data(request, error)
-        raise
-    except Failure as failure:
-        # The first call with this idempotency key may have come from the program before its upgrade.
-        if request.former_arguments and _KEY_REUSED in failure.message and (former := request.former_arguments()) != request.arguments:
-            return await call(replace(request, arguments=former, former_arguments=None))
         raise
     finally:
         if uploading is not None:

@@ -13,7 +13,7 @@ from ._containers import ContainerRestorer
 from ._defaults import drop_unset
 from ._errors import InvalidValueError
 from ._keys import KeyCheck
-from ._plain import is_model, unsorted
+from ._plain import is_model
 from ._shapes import Array, Record, Shape, reachable
 from ._unhinted import UnhintedAttributes
 
@@ -108,10 +108,6 @@ class ArgumentsCodec(UploadCodec):
             if sparse != raw and self._arrives(value, sparse):
                 return sparse
         return self._checked(value, raw)
-
-    def encode_former(self, value: Any) -> msgspec.Raw:
-        """The arguments as earlier versions of this package sent them, to which an idempotency key may still belong."""
-        return msgspec.Raw(msgspec.msgpack.encode(unsorted(self._named(value))))
 
     def _named(self, value: Any) -> Any:
         return {self._renamed.get(name, name): each for name, each in value.items()} if self._renamed else value

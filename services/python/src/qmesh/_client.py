@@ -52,10 +52,7 @@ class TypedClient:
             arguments, upload = method.bind(args, kwargs)
         except InvalidValueError as error:
             raise unsendable(error) from None
-        request = Request(self._service, method.name, self._options, arguments, method.answer, upload, method.upload, method.error_data)
-        if self._options and "idempotency_key" in self._options and upload is None:
-            request.former_arguments = functools.partial(method.bind_former, args, kwargs)
-        return request
+        return Request(self._service, method.name, self._options, arguments, method.answer, upload, method.upload, method.error_data)
 
 
 class UntypedMethod:

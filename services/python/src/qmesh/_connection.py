@@ -60,15 +60,6 @@ class Connection(asyncio.Protocol):
         self._last_id += 2
         return self._last_id
 
-    def require(self, feature: str) -> None:
-        """Raises unless the node has a feature, which an older one would ignore or misread."""
-        if feature not in self.attachment.welcome.features:
-            message = (
-                f"this program's node is older than its package, and lacks the feature `{feature}`; stop all processes of the program, "
-                "so that a new node starts, and unset QMESH_BINARY or point it at the package's version"
-            )
-            raise Failure(Code.UNIMPLEMENTED, message, "not_sent", "incompatible")
-
     def send(self, frame: tuple[Any, ...]) -> None:
         """Queues a frame for the one write of this iteration of the loop."""
         data = _frames.encode(frame)
@@ -81,7 +72,7 @@ class Connection(asyncio.Protocol):
 
     def admits_record(self, *, is_error: bool) -> bool:
         """Whether a log record can be sent now. Any thread may ask."""
-        if not (self.is_open and self.attachment.welcome.logs):
+        if not self.is_open:
             return False
         has_room = len(self._records) < WAITING_RECORDS_MAX * (2 if is_error else 1)
         self._dropped_records += not has_room

@@ -82,10 +82,6 @@ class Method:
         upload = values.pop(self.upload_parameter) if self.upload else None
         return self.arguments.encode(values), upload
 
-    def bind_former(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> msgspec.Raw:
-        """Returns the arguments of a call without an upload, as earlier versions of this package encoded them."""
-        return self.arguments.encode_former(dict(zip(self._positional, args, strict=False), **kwargs))
-
     def describe(self, definitions: Definitions) -> Schema:
         return {
             "name": self.name,

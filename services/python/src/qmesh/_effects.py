@@ -51,12 +51,10 @@ def _enqueue(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], *, unti
     commit.setdefault("outbox", []).append((request.service, request.method, request.options, request.arguments, until_ok))
 
 
-def current_commit(*, feature: str | None = None) -> dict[str, Any]:
+def current_commit() -> dict[str, Any]:
     invocation = current.get()
     if invocation is not None and invocation.is_answered:
         raise RuntimeError("the handler has ended, so nothing more can be committed with it; await the task in the handler")
     if invocation is None or invocation.commit is None:
         raise RuntimeError("this works only in a reminder, or in an entity's method without @qmesh.reads")
-    if feature is not None:
-        invocation.connection.require(feature)
     return invocation.commit

@@ -12,13 +12,9 @@ STREAM_CREDIT = 32
 NIL = Raw(b"\xc0")
 
 
-class Welcomed(Struct, omit_defaults=True):
+class Welcomed(Struct):
     node: str
     frame_bytes_max: int
-    #: Whether the node reads `LOG`.
-    logs: bool = False
-    #: What the node has beyond version 1 of the protocol.
-    features: tuple[str, ...] = ()
 
 
 class Welcome(Struct, array_like=True, tag=WELCOME):

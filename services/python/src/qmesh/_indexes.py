@@ -22,7 +22,7 @@ class Keys:
         if not 1 <= limit <= PAGE_KEYS_MAX:
             raise ValueError(f"a page has 1 to {PAGE_KEYS_MAX} keys, not {limit}; `async for` reads all keys")
         arguments = {**self._query, "limit": limit, **({} if after is None else {"after": after})}
-        return list(await call(Request("", "find", None, packed(arguments), feature="indexes")))
+        return list(await call(Request("", "find", None, packed(arguments))))
 
     async def __aiter__(self) -> AsyncIterator[str]:
         after = None

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from msgspec import Raw
@@ -26,8 +26,6 @@ class Offer:
     arguments: dict[str, Any]
     #: The module that defines it.
     module: str
-    #: What it needs of the node.
-    features: Sequence[str] = ()
     #: What must succeed once before it gets calls.
     warm_up: Callable[[], Awaitable[object]] | None = None
     is_warm = False

@@ -154,7 +154,7 @@ def send_after_commit(
     headers: Mapping[str, str] | None = None,
 ) -> None:
     """Like `send`, but the message is sent if, and only if, this turn of an entity is stored."""
-    commit = current_commit(feature="commit_messages")
+    commit = current_commit()
     message = _outgoing(mailbox, payload, id=id, key=key, delay=delay, ttl=ttl, content_type=content_type, headers=headers)
     commit.setdefault("messages", []).append(UNTYPED.encode(message))
 

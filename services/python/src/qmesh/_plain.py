@@ -42,17 +42,6 @@ def plain(value: Any, *, is_json: bool = False, is_whole: bool = False) -> Any:
     return quickly(value, is_whole)
 
 
-def unsorted(value: Any) -> Any:
-    """Like `plain`, but with each set in the order of its iteration, and each model as pydantic dumps it."""
-    if isinstance(value, Mapping):
-        return {plain(key): unsorted(item) for key, item in value.items()}
-    if isinstance(value, list | tuple | set | frozenset):
-        return [unsorted(item) for item in value]
-    if is_model(type(value)):
-        return unsorted(value.__pydantic_serializer__.to_python(value, by_alias=True, round_trip=True, warnings=False))
-    return _record(value, unsorted) if isinstance(value, msgspec.Struct) or dataclasses.is_dataclass(type(value)) else plain(value)
-
-
 def in_order(items: Iterable[Any]) -> list[Any]:
     """The items of a set, in an order that does not depend on the process's hashes."""
     listed = list(items)

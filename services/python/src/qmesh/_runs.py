@@ -110,7 +110,7 @@ class Run(Generic[Output_co]):
         self, operation: str, arguments: dict[str, Any], options: Options, answer: Codec = UNTYPED
     ) -> Any:
         sent = packed({"workflow": self.workflow, "id": self.id, **arguments})
-        return await call(Request("", operation, options, sent, answer, feature="workflows"))
+        return await call(Request("", operation, options, sent, answer))
 
     async def _wait(self, expected: JsonType, timeout: Duration | None, *, progress: bool) -> Any:
         deadline = None if timeout is None else time.monotonic() + milliseconds(timeout) / 1000

@@ -25,13 +25,6 @@ class ServiceOffer(Offer):
         if contract.warm_ups:
             self.warm_up = getattr(instance, contract.warm_ups[0])
             self.arguments["warm_up"] = True
-        uses = {
-            "indexes": contract.indexes,
-            "schedules": contract.schedules,
-            "warm_up": contract.warm_ups,
-            "error_data": any(method.error_data for method in self._methods),
-        }
-        self.features = [feature for feature, is_used in uses.items() if is_used]
         for method in self._methods:
             owner = next(base for base in (type(instance) if instance is not None else contract.cls).__mro__ if method.attribute in vars(base))
             if "__qmesh_contract__" in vars(owner) and contract_of(owner).limits is None:

@@ -5,7 +5,7 @@ import re
 import sys
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Literal, TypeAlias
 
@@ -24,8 +24,6 @@ class Settings:
     #: A test's node ignores the settings of the program and of the environment.
     is_pinned: bool = False
     role: Role = "caller"
-    #: The flags of the last call that set any.
-    last_flags: tuple[str, ...] = field(default=(), compare=False)
 
     def name(self) -> str:
         """The node's name, unless a setting or a certificate has one."""
@@ -41,11 +39,6 @@ class Settings:
         if self.linger_ms is not None:
             return self.linger_ms
         return SUPERVISED_LINGER_MS if _is_supervised() else 0
-
-    def effective(self, name: str) -> str | None:
-        """A setting from the flags, the environment or the file."""
-        value = self._given(name) or (self.file() or {}).get(name)
-        return None if value is None else str(value)
 
     def file(self) -> dict[str, Any] | None:
         """The settings of the file, or None if only the node can read it."""
@@ -90,7 +83,7 @@ def configure(*, flags: Sequence[str] = (), linger_ms: int | None = None, **sett
     replaced: dict[str, list[str]] = {_flag_of(name): [] for name, value in settings.items() if value is not None}
     given = (*flags_of(settings), *flags)
     merged = _by_flag(current.flags) | replaced | _by_flag(given)
-    current = replace(current, flags=tuple(word for words in merged.values() for word in words), last_flags=given or current.last_flags)
+    current = replace(current, flags=tuple(word for words in merged.values() for word in words))
     if linger_ms is not None:
         current = replace(current, linger_ms=linger_ms)
 

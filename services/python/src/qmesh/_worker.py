@@ -107,8 +107,6 @@ class Worker:
         """Runs an operation during which the node invokes an offer, and returns its encoded value."""
         number = next(self._numbers)
         connection = await self.connect()
-        for feature in offer.features:
-            connection.require(feature)
         connection.offers[number] = offer
         try:
             return await _operate(connection, operation, {"offer": number, **offer.arguments, **arguments})
@@ -295,8 +293,6 @@ def _operate(connection: Connection, operation: str, arguments: dict[str, Any]) 
 async def _offer(connection: Connection, number: int, offer: Offer) -> None:
     if not connection.is_open:
         raise StartError("the node has stopped")
-    for feature in offer.features:
-        connection.require(feature)
     # The first invocation may arrive before the answer.
     connection.offers[number] = offer
     await _operate(connection, offer.operation, {"offer": number, **offer.arguments})

@@ -16,7 +16,6 @@ from ._workflows import Definition
 
 class WorkflowOffer(Offer):
     operation = "serve"
-    features = ("workflows",)
 
     def __init__(self, definition: Definition, *, skips_time: bool) -> None:
         self.module = definition.function.__module__

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from . import _blocking, _settings, _worker
-from ._calls import Duration, Request, call, milliseconds, operate, packed
+from ._calls import Duration, milliseconds, operate
 from ._contract import contract_of
 from ._effects import reminder_name
 from ._settings import Setting
@@ -34,7 +34,7 @@ class TemporaryNode:
 
     async def skip_time(self, duration: Duration) -> None:
         """Lets this time pass for the runs of this node's workflows, and returns when they wait again."""
-        await call(Request("", "skip_time", None, packed({"ms": milliseconds(duration)}), feature="workflows"))
+        await operate("skip_time", ms=milliseconds(duration))
 
     async def replay_runs(self, workflow: Workflow[Any, Any], exported: str) -> int:
         """Replays the text of `qmesh workflow export` without running a step or a call, and returns the number of runs.

@@ -80,7 +80,6 @@ function offerOf({ name, types }: Workflow<any>, run: WorkflowFunction<any>, ope
     name,
     operation,
     terms,
-    features: ["workflows"],
     intercept,
     handler(_, [execution, step], invocation) {
       return sessions.get(invocation.session)?.get(Number(execution))?.steps.get(Number(step))?.handler(invocation);

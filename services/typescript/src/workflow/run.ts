@@ -39,7 +39,7 @@ export type WaitOptions = Pick<CallOptions, "timeout" | "signal">;
 
 const ENDS = ["failed", "cancelled", "terminated"] as const;
 
-const operation = (method: string): Target => ({ service: HOST, method, download: false, features: ["workflows"] });
+const operation = (method: string): Target => ({ service: HOST, method, download: false });
 
 export class Run<T extends WorkflowTypes = WorkflowTypes> {
   readonly #workflow: string;
