@@ -27,11 +27,16 @@ linters=$CARGO_TARGET_DIR/node
 nats=$CARGO_TARGET_DIR/nats
 clients=$CARGO_TARGET_DIR/clients
 base=$CARGO_TARGET_DIR/base
-times=$CARGO_TARGET_DIR/ci/times
 # Tools and compiled dependencies from earlier runs on this machine. Safe to delete between runs.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/qmesh-ci
+node_version=26
+# The step `npm` installs it there if the machine's is too old.
+PATH=$cache/nodejs-$node_version/bin:$PATH
 workspaces=(. examples/shop fuzz tests/bench tests/instructions)
 own_cells=(--manifest-path tests/bench/Cargo.toml --no-default-features -p qmesh-bench -p qmesh-bench-harness)
+# These filtersets of cargo-nextest divide the slow tests among three steps.
+decoders='test(no_bytes_break_a_decoder)'
+mesh_crates='(package(=qmesh) or package(=qmesh-transport) or package(=qmesh-discovery) or package(=qmesh-tests))'
 # Compiles a workspace's own crates with clippy instead of rustc, so linting needs no second build of the dependencies.
 with_lints=(env RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings)
 
@@ -57,16 +62,28 @@ check() {
     [ -n "${CI_KEEP_GOING:-}" ] || exit 1
 }
 
-# timed_tests NAME COMMAND…: runs a `cargo test`, and records the seconds of each test in $times/NAME.txt, the slowest first.
-timed_tests() {
-    local runner
-    runner=CARGO_TARGET_$(rustc --print host-tuple | tr 'a-z-' 'A-Z_')_RUNNER
-    mkdir -p "$times"
-    env "$runner=.ci/timed" "${@:2}" | tee "$times/$1.log"
-    sed -En 's/^test (.*) \.\.\. ok <(.*)s>$/\2 \1/p' "$times/$1.log" | sort --reverse --numeric-sort >"$times/$1.txt"
-    [ -s "$times/$1.txt" ] || fail 'no test has run'
-    echo "ci: the slowest tests, from $times/$1.txt:"
-    head --lines 20 "$times/$1.txt"
+# install_tool PACKAGE VERSION: installs a program into the cache unless it is there, and puts it on the path.
+# The steps name the newest version that conda-forge has.
+install_tool() {
+    local prefix=$cache/$1-$2
+    if [ ! -d "$prefix/bin" ]; then
+        command -v micromamba >/dev/null || fail "install $1 $2, or micromamba, which then installs it from conda-forge"
+        micromamba create --quiet --yes --prefix "$prefix" --channel conda-forge "$1=$2"
+    fi
+    PATH=$prefix/bin:$PATH
+}
+
+# ignored_tests FILTERSET [FLAG…]: runs these ignored Rust tests with cargo-nextest, each in a process of its own.
+ignored_tests() {
+    command -v cargo-nextest >/dev/null || install_tool cargo-nextest 0.9.132
+    # An example without libtest cannot list its tests.
+    cargo nextest run --config-file .ci/nextest.toml --workspace --tests ${CI_KEEP_GOING:+--no-fail-fast} \
+        --run-ignored only --filterset "not kind(example) and ($1)" "${@:2}"
+}
+
+# slow_tests FILTERSET: many of them wait, so one more runs than there are cores.
+slow_tests() {
+    ignored_tests "test(slow_) and $1" --test-threads $(($(nproc) + 1))
 }
 
 # copy_builds FROM TO: copies compiled dependencies between two profile directories.

@@ -21,7 +21,7 @@ from schedule import APT, CI, LOAD_MAX, LOGS, Step, read_schedule, with_needs
 from selection import History, changed_steps, rotation
 
 # The rotation fills a run up to this duration.
-MINUTES = 40
+MINUTES = 30
 # A step whose subject has changed starts only if it should end by then, so that a slow machine still gives a verdict.
 CHANGED_MINUTES_MAX = 75
 POLL_SECONDS = 0.1
@@ -220,6 +220,16 @@ def run_selection(run: Run, steps: dict[str, Step], since: str | None, minutes: 
     return [name for name in changed if steps[name] not in run.steps]
 
 
+def reason_to_run(step: Step, changed: list[str]) -> str:
+    if step.always:
+        return "always"
+    if step.name in changed:
+        return "changed"
+    if not step.paths:
+        return "if needed"
+    return "rotation" if step.rotates else "with --all"
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(prog=".ci/run", description=__doc__)
     parser.add_argument("steps", nargs="*", metavar="STEP")
@@ -239,8 +249,7 @@ def main() -> None:
     if arguments.list:
         changed = changed_steps(steps, arguments.since, History())
         for step in named:
-            when = "always" if step.always else "changed" if step.name in changed else "rotation" if step.paths else "if needed"
-            print(f"{step.name:14} {when:10} {step.summary}")
+            print(f"{step.name:14} {reason_to_run(step, changed):10} {step.summary}")
         return
     LOGS.mkdir(parents=True, exist_ok=True)
     run, history, unchecked = Run(arguments.keep_going), History(), []

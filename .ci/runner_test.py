@@ -178,6 +178,17 @@ class RunnerTest(unittest.TestCase):
         self.assertEqual(sorted(rotated), ["a", "b", "c"])
         self.assertEqual((self.root / "target/installed").read_text().split(), ["tool"] * 3)
 
+    def test_a_step_outside_the_rotation_runs_for_its_subject_and_with_all(self) -> None:
+        self.subjects("a", takes=1, fields=", rotates = false")
+        self.commit("other")
+        self.assertRegex(self.ci("--list"), r"\na +with --all ")
+        self.assertIn("left out: a;", self.ci())
+        self.assertEqual(self.passed(), ["lint"])
+        self.commit("a")
+        for arguments in ([], ["--all"]):
+            self.ci(*arguments)
+            self.assertEqual(self.passed(), ["lint", "a"])
+
     def test_on_a_slow_machine_the_rotation_yields_and_then_the_changed_subjects(self) -> None:
         # This build takes at least twice its usual time until target/fast exists.
         self.step("build", "[ -e target/fast ] || sleep 12", "load = 4, cargo = true, takes = 0.1")

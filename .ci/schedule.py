@@ -24,6 +24,7 @@ class Step:
     takes: float = 0
     cargo: bool = False
     always: bool = False
+    rotates: bool = True
     paths: list[str] = field(default_factory=list)
     needs: list[str] = field(default_factory=list)
     after: list[str] = field(default_factory=list)

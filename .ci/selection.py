@@ -87,7 +87,7 @@ def rotation(steps: dict[str, Step], done: set[str], minutes: float, history: Hi
     """The steps that should fit into `minutes`, starting with those that have not passed for the longest time."""
     # Without a history, each commit has another order.
     commit = git("rev-parse", "HEAD")
-    waiting = [step.name for step in steps.values() if step.paths and step.name not in done]
+    waiting = [step.name for step in steps.values() if step.paths and step.rotates and step.name not in done]
     waiting.sort(key=lambda name: (history.passed.get(name, 0), hashlib.sha256(f"{commit} {name}".encode()).digest()))
     chosen: list[str] = []
     for name in waiting:

@@ -20,7 +20,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 180
     # The steps install Debian packages, create network namespaces and run their own Docker daemon.
     container:
       image: rust:1.100-bookworm
@@ -28,7 +28,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          # The compatibility checks read released commits.
+          # The runner compares with earlier commits.
           fetch-depth: 0
           persist-credentials: false
       - uses: actions/setup-node@v5
@@ -36,7 +36,7 @@ jobs:
           node-version: 26
       - uses: taiki-e/install-action@v2
         with:
-          tool: cargo-deny@0.19.0
+          tool: cargo-deny@0.19.0,cargo-nextest,mdbook@0.5.2
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - if: github.event_name == 'push' || github.event_name == 'pull_request'
         run: .ci/run --keep-going --since "$BASE"

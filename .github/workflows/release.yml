@@ -66,8 +66,8 @@ jobs:
       - name: Install the packages on Alpine, and run a first service
         if: matrix.libc == 'musl'
         run: >-
-          docker run --rm --volume "$PWD:/qmesh:ro" --workdir /qmesh python:3.11-alpine
-          sh -c 'apk add nodejs npm && PYTHONPATH=tests python -B -m e2e.languages.installed target/packages'
+          docker run --rm --volume "$PWD:/qmesh:ro" --workdir /qmesh node:26-alpine
+          sh -c 'apk add python3 && PYTHONPATH=tests python3 -B -m e2e.languages.installed target/packages'
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.platform }}
