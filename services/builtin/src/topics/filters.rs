@@ -8,9 +8,7 @@ use crate::topics::TopicError;
 const NAME_BYTES_MAX: usize = 4096;
 /// Maximum levels in a topic name or filter. Deeper ones are rejected.
 const LEVELS_MAX: usize = 128;
-/// Maximum length in bytes of a *short* name. A mailbox's filter must be short, or it is rejected. Nodes of
-/// protocol revision 1 accept only short names, so a message with a longer name is not sent to them, and
-/// counts as dropped.
+/// Maximum length in bytes of a *short* name. A mailbox's filter must be short, or it is rejected.
 pub(super) const SHORT_BYTES_MAX: usize = 256;
 /// Maximum levels wherever [`SHORT_BYTES_MAX`] applies.
 const SHORT_LEVELS_MAX: usize = 32;
@@ -44,8 +42,7 @@ pub(crate) fn check_filter(filter: &str) -> Result<(), TopicError> {
     Ok(())
 }
 
-/// Checks a mailbox's filter. It must be short, because the mailbox may move to a node of protocol revision
-/// 1.
+/// Checks a mailbox's filter. It must be short.
 pub(crate) fn check_short_filter(filter: &str) -> Result<(), TopicError> {
     if !is_short(filter) {
         let rule = format!(
@@ -56,7 +53,7 @@ pub(crate) fn check_short_filter(filter: &str) -> Result<(), TopicError> {
     check_filter(filter)
 }
 
-/// Whether nodes of protocol revision 1 accept a name. A filter that is not short matches no short topic.
+/// Whether a name is within [`SHORT_BYTES_MAX`] and [`SHORT_LEVELS_MAX`].
 pub(super) fn is_short(name: &str) -> bool {
     name.len() <= SHORT_BYTES_MAX && name.split('.').count() <= SHORT_LEVELS_MAX
 }

@@ -11,11 +11,11 @@ const MESSAGE: u8 = 3;
 const LAST: u8 = 4;
 const PASSED: u8 = 5;
 
-/// The revision of the protocol between nodes. Revision 2 adds long names, a higher subscription limit, and
-/// [`Frame::Passed`].
+/// The revision of the protocol between nodes. 0.1.4 withholds long names and [`Frame::Passed`] from a node that
+/// does not announce it; remove with 0.1.6.
 pub(super) const REVISION: u8 = 2;
 /// A reserved subscription id. A node announces its revision by sending the revision number in place of this
-/// id's message count (`Frame::Count`) or credit (`Interest::Read`). Nodes of revision 1 ignore the id.
+/// id's message count (`Frame::Count`) or credit (`Interest::Read`).
 pub(super) const REVISION_ID: u64 = 0;
 
 /// One frame. `id` is the follower's id for a subscription.

@@ -2,7 +2,7 @@
 //! and delivers the peer's messages to local subscribers.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -21,7 +21,7 @@ use tokio::{
 
 use crate::topics::{
     Message, Parts, SERVICE, Subscribe, TopicExchangeClient,
-    filters::{FilterTree, check_topic, is_short},
+    filters::{FilterTree, check_topic},
     frames::{Frame, REVISION, REVISION_ID},
     hub::Hub,
     message::WEIGHT_BYTES,
@@ -31,9 +31,6 @@ use crate::topics::{
 
 /// Maximum subscription changes queued for a node. Beyond it, the stream to that node restarts.
 const CHANGES_MAX: usize = 262_144;
-/// Maximum subscriptions that a node of protocol revision 1 accepts from another node. Further subscriptions
-/// are not sent to such a node, so they stay unconfirmed, and a warning is logged.
-const OLD_SUBSCRIPTIONS_MAX: usize = 10_000;
 /// Timeout for a node's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Backoff between attempts.
@@ -77,26 +74,14 @@ pub(super) struct Link {
 }
 
 /// The stream that carries this node's subscription changes to a followed node.
-pub(super) struct ChangeStream {
-    node: Arc<str>,
-    sender: Sender<Vec<Interest>>,
-    /// Whether the followed node has announced revision 2 or later. The fields below apply only to older
-    /// nodes.
-    has_revision_2: bool,
-    /// The number of active subscriptions that were sent to the followed node.
-    announced: usize,
-    /// The ids of the subscriptions that were not sent, because they exceed the followed node's limits.
-    withheld: BTreeSet<u64>,
-    has_warned: bool,
-}
+pub(super) type ChangeStream = Sender<Vec<Interest>>;
 
 /// Reads the messages of one node.
 struct Reader {
     hub: Arc<Hub>,
     link: Arc<Link>,
     node: Arc<str>,
-    /// The new change stream. It is not used until the followed node's `Hello` frame arrives, by which time
-    /// that node's revision is known.
+    /// The new change stream. It is not used until the followed node's `Hello` frame arrives.
     pending_stream: Option<ChangeStream>,
     /// The epoch in the latest `Hello` frame. It changes when the followed node resets its message counts.
     epoch: Option<u64>,
@@ -124,8 +109,8 @@ impl Link {
     /// Sends a change on the current stream, if there is one.
     pub(super) fn announce(&self, interest: Interest) {
         let mut current = self.change_stream.lock();
-        let Some(change_stream) = current.as_mut() else { return };
-        if change_stream.should_send(&interest) && change_stream.sender.try_send(vec![interest]).is_err() {
+        let Some(change_stream) = current.as_ref() else { return };
+        if change_stream.try_send(vec![interest]).is_err() {
             // The queue is full or closed. Dropping the sender aborts the stream, which then restarts.
             *current = None;
         }
@@ -140,42 +125,11 @@ impl Link {
     /// Whether the followed node has confirmed the subscription `id`.
     pub(super) fn has_confirmed(&self, id: u64) -> bool {
         self.confirmed.load(Relaxed) >= id
-            && self
-                .change_stream
-                .lock()
-                .as_ref()
-                .is_none_or(|change_stream| !change_stream.withheld.contains(&id))
     }
 
     /// Completes the change stream, which tells the followed node that this node has no subscriptions left.
     pub(super) fn finish(&self) {
-        self.change_stream.lock().take().into_iter().for_each(|change_stream| change_stream.sender.finish());
-    }
-}
-
-impl ChangeStream {
-    /// Returns whether to send a change, and tracks it. A subscription that exceeds the limits of a revision
-    /// 1 node is withheld, because that node would close the stream on receiving it.
-    fn should_send(&mut self, interest: &Interest) -> bool {
-        match interest {
-            _ if self.has_revision_2 => {}
-            Interest::Add { id, request } if !is_short(&request.filter) => {
-                self.withheld.insert(*id);
-                return false;
-            }
-            Interest::Add { id, .. } if self.announced >= OLD_SUBSCRIPTIONS_MAX => {
-                if !std::mem::replace(&mut self.has_warned, true) {
-                    tracing::warn!(target: "qmesh::topics", node = &*self.node, "further subscriptions get no messages from this node, whose version supports only {OLD_SUBSCRIPTIONS_MAX} subscriptions: update it");
-                }
-                self.withheld.insert(*id);
-                return false;
-            }
-            Interest::Add { .. } => self.announced += 1,
-            Interest::Remove { id } if self.withheld.remove(id) => return false,
-            Interest::Remove { .. } => self.announced -= 1,
-            Interest::Read { .. } | Interest::Complete => {}
-        }
-        true
+        self.change_stream.lock().take().into_iter().for_each(Sender::finish);
     }
 }
 
@@ -223,18 +177,10 @@ async fn wait_for_node(own_node: &NodeRef, node: &str) -> bool {
 
 impl Reader {
     fn begin_stream(&mut self) -> Receiver<Vec<Interest>> {
-        let ((sender, receiver), node) = (qmesh::stream(CHANGES_MAX), Arc::clone(&self.node));
+        let (sender, receiver) = qmesh::stream(CHANGES_MAX);
         let revision = Interest::Read { id: REVISION_ID, weight: REVISION.into() };
         assert!(sender.try_send(vec![revision]).is_ok(), "a new stream has capacity");
-        let withheld = BTreeSet::new();
-        self.pending_stream = Some(ChangeStream {
-            node,
-            sender,
-            has_revision_2: false,
-            announced: 0,
-            withheld,
-            has_warned: false,
-        });
+        self.pending_stream = Some(sender);
         receiver
     }
 
@@ -275,9 +221,7 @@ impl Reader {
                     self.hub.open(&self.link, change_stream, |id| self.feeds.contains_key(&id));
                 }
             }
-            Frame::Count { id: REVISION_ID, offered } => {
-                self.pending_stream.as_mut()?.has_revision_2 = offered >= REVISION.into()
-            }
+            Frame::Count { id: REVISION_ID, .. } => {}
             Frame::Count { id, offered } => self.confirm(id, offered),
             Frame::Message { picked, parts } => {
                 self.deliver(&message(parts, &self.node), parts.topic, picked)?
@@ -405,30 +349,5 @@ impl Feed {
             credit.give(message.weight());
         }
         is_accepted
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_revision_1_node_is_not_sent_subscriptions_that_it_would_reject() {
-        let (sender, withheld) = (qmesh::stream(1).0, BTreeSet::new());
-        let mut old = ChangeStream {
-            node: "bob".into(),
-            sender,
-            has_revision_2: false,
-            announced: 0,
-            withheld,
-            has_warned: false,
-        };
-        let add = |id, filter: &str| Interest::Add { id, request: Subscribe::to(filter) };
-        assert!(
-            !old.should_send(&add(1, &"a".repeat(257))) && !old.should_send(&add(2, &["a"; 33].join(".")))
-        );
-        assert_eq!((3..11_000).filter(|id| old.should_send(&add(*id, "a"))).count(), 10_000);
-        assert!(!old.should_send(&Interest::Remove { id: 1 }) && !old.should_send(&add(11_000, "a")));
-        assert!(old.should_send(&Interest::Remove { id: 3 }) && old.should_send(&add(11_001, "a")));
     }
 }

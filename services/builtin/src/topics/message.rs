@@ -5,10 +5,7 @@ use std::{collections::BTreeSet, fmt, panic::RefUnwindSafe, sync::Arc};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::topics::{
-    TopicError,
-    filters::{check_topic, is_short},
-};
+use crate::topics::{TopicError, filters::check_topic};
 
 /// Maximum total size of headers and payload in bytes. Larger messages are rejected.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 1 << 20;
@@ -46,8 +43,7 @@ struct Shared {
     marks: Mutex<BTreeSet<Arc<str>>>,
 }
 
-// Earlier releases allowed passing a message across `catch_unwind`, so this must stay possible. It is safe
-// because a panic cannot leave `marks` half updated.
+// A message may pass across `catch_unwind`, because a panic cannot leave `marks` half updated.
 impl RefUnwindSafe for Shared {}
 
 /// The parts of a message. Absent parts are empty.
@@ -129,11 +125,6 @@ impl<'a> Parts<'a> {
             return Err(TopicError::Invalid(why));
         }
         if self.reply_to.is_empty() { Ok(()) } else { check_topic(self.reply_to) }
-    }
-
-    /// Whether nodes of protocol revision 1 accept the topic and the reply topic.
-    pub(super) fn is_short(&self) -> bool {
-        is_short(self.topic) && is_short(self.reply_to)
     }
 
     pub(super) const fn len(&self) -> usize {

@@ -22,7 +22,7 @@ use crate::{
     topics::{
         Interest, Message, Parts, Published, Subscribe, TopicError, TopicRow, WhenSlow,
         filters::{FilterTree, check_topic},
-        frames::{Frame, REVISION, REVISION_ID},
+        frames::Frame,
         subscriber::{Credit, Subscriber},
     },
 };
@@ -320,7 +320,6 @@ impl Table {
             Interest::Remove { id } => {
                 follower.targets.remove(&id).into_iter().for_each(|key| self.remove(key))
             }
-            Interest::Read { id: REVISION_ID, weight } => follower.has_revision_2 = weight >= REVISION.into(),
             Interest::Read { id, weight } => {
                 if let Some(key) = follower.targets.get(&id).copied() {
                     self.targets[key].unread = self.targets[key].unread.saturating_sub(weight);
@@ -443,7 +442,7 @@ impl Route {
         followers: &Slab<Follower>,
         picked: &mut Vec<usize>,
     ) -> Result<(), usize> {
-        let wants = |key: &&usize| targets[**key].wants(offer, followers);
+        let wants = |key: &&usize| targets[**key].wants(offer);
         let is_full = |key: &usize| !targets[*key].has_capacity(followers);
         if let Some(key) = self.blocking_targets.iter().filter(wants).find(|key| is_full(key)) {
             return Err(*key);
@@ -476,10 +475,10 @@ impl Target {
         self.request.when_slow == WhenSlow::Wait
     }
 
-    fn wants(&self, offer: Offer<'_>, followers: &Slab<Follower>) -> bool {
+    fn wants(&self, offer: Offer<'_>) -> bool {
         match &self.location {
             Location::Local { subscriber, .. } => subscriber.wants(offer.origin),
-            Location::Remote(at) => self.is_live && followers[*at].supports(offer.parts),
+            Location::Remote(_) => self.is_live,
         }
     }
 

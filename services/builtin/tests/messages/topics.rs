@@ -234,24 +234,13 @@ async fn the_error_of_a_blocked_publisher_names_the_subscriber() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_topic_names_reach_current_nodes_and_count_as_missed_on_revision_1_nodes() {
+async fn the_longest_topic_names_reach_other_nodes() {
     let scene = Scene::new();
     let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
-    // This node calls `follow` on ada directly and announces no revision, so it counts as revision 1.
-    let old = scene.builder("eve").start().await.unwrap();
-    let (interest, changes) = qmesh::stream(1);
-    let mut stream = old.client::<TopicExchangeClient>().at("ada").follow(1, changes).await.unwrap();
-    interest
-        .send(vec![Interest::Add { id: 7, request: Subscribe::to(">") }, Interest::Complete])
-        .await
-        .unwrap();
-    while timeout(secs(1), stream.recv()).await.is_ok() {}
-    for (name, count) in [("a".repeat(4096), 1_u64), (["a"; 128].join("."), 2)] {
+    for name in ["a".repeat(4096), ["a"; 128].join(".")] {
         let mut remote = bob_topics.subscribe(&*name).await.unwrap();
         assert_eq!(ada_topics.publish(&name, b"long").await.unwrap().subscribers, 1);
         assert_eq!(items(&mut remote).await, ["long"]);
-        let frame = [&[2][..], &7_u64.to_be_bytes(), &count.to_be_bytes()].concat();
-        assert_eq!(stream.recv().await.unwrap().unwrap(), frame);
         assert!(matches!(ada_topics.publish(&format!("{name}.a"), b"").await, Err(TopicError::Invalid(_))));
     }
 }

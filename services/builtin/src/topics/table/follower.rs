@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::topics::{
-    Parts, TopicError,
+    TopicError,
     frames::{Frame, REVISION, REVISION_ID},
     table::{Offer, SUBSCRIPTIONS_MAX},
 };
@@ -41,8 +41,6 @@ pub(super) struct Follower {
     pub(super) lost_at: Option<Instant>,
     /// Whether the node has sent all its subscriptions on the current stream.
     pub(super) is_complete: bool,
-    /// Whether the node has announced revision 2 or later on the current stream.
-    pub(super) has_revision_2: bool,
     /// Maps the node's subscription ids to the keys of their targets.
     pub(super) targets: BTreeMap<u64, usize>,
     /// The stream items that have reached `ITEM_BYTES` and are waiting to be sent.
@@ -76,7 +74,6 @@ impl Follower {
             full_items: VecDeque::new(),
             full_item_bytes: 0,
             partial_item: Vec::new(),
-            has_revision_2: false,
             has_overflowed: false,
             added: BTreeMap::new(),
             owes_counts: false,
@@ -135,11 +132,6 @@ impl Follower {
         Ok(())
     }
 
-    /// Whether the node can read a message.
-    pub(super) fn supports(&self, parts: Parts<'_>) -> bool {
-        self.has_revision_2 || parts.is_short()
-    }
-
     fn has_reserve_for(&self, publisher: u64) -> bool {
         let added = self.added.get(&publisher);
         self.full_item_bytes < WAITING_BYTES_MAX + RESERVE_BYTES_MAX
@@ -162,7 +154,7 @@ impl Follower {
         on_first_match: impl FnOnce(),
     ) -> bool {
         self.has_overflowed |= self.is_full();
-        if !self.supports(offer.parts) || (self.has_overflowed && !self.has_reserve_for(offer.publisher())) {
+        if self.has_overflowed && !self.has_reserve_for(offer.publisher()) {
             self.owe_counts();
             return false;
         }
@@ -229,6 +221,7 @@ impl Follower {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topics::Parts;
 
     #[test]
     fn a_publisher_that_fills_the_queue_leaves_capacity_for_others() {

@@ -37,7 +37,7 @@ impl Table {
         self.pick_clock += 1;
         for key in &members {
             let member = &mut self.targets[*key];
-            let is_accepted = member.wants(offer, &self.followers)
+            let is_accepted = member.wants(offer)
                 && match &member.location {
                     // Skip a member whose queue is full: a redirected message must not close the member's
                     // subscription or evict its queued messages.
@@ -47,7 +47,7 @@ impl Table {
                     }
                     Location::Remote(at) => {
                         let follower = &mut self.followers[*at];
-                        let can_accept = hops < HOPS_MAX && follower.has_revision_2 && !follower.is_full();
+                        let can_accept = hops < HOPS_MAX && !follower.is_full();
                         if can_accept {
                             let publisher = message.first_publisher();
                             follower.put(Frame::Passed { id: member.id, hops: hops + 1, publisher, parts });
