@@ -251,7 +251,7 @@ impl StateAdmin for Admin {
         }
         if !table.shards().is_empty() && !service.queue.barrier.is_held() {
             let why = "has shards, so its commits must be held during an export; try again if a slow node has let \
-                       the hold expire, or else upgrade the command `qmesh`";
+                       the hold expire";
             return Err(Status::new(Code::FailedPrecondition, format!("{} {why}", service.name)));
         }
         let service = Arc::clone(service);

@@ -2,7 +2,6 @@
 
 pub(super) mod lookup;
 pub(super) mod read_ahead;
-pub(super) mod shared_keys;
 
 use std::{any::Any, sync::Arc, time::Duration};
 
@@ -189,12 +188,6 @@ impl Once {
             StoredReply { bytes: reply.encode(cx.key(), &id), id, expires: now + millis(retention) }
         };
         let whole = || result.as_deref().cloned().unwrap_or_else(|| Ok(acknowledgement(None)));
-        if let ReplyIds { keyed: Some(keyed), of_node: Some(of_node), stores_for_node: false, .. } = &self.ids
-        {
-            let call =
-                xxh3_64_with_seed(of_node.as_bytes(), xxh3_64_with_seed(cx.key().as_bytes(), self.digest));
-            entity.service.shared_keys.add(&entity.service.name, cx.key(), call, xxh3_64(keyed.as_bytes()));
-        }
         let of_node = self.ids.of_node.filter(|_| self.ids.stores_for_node);
         let keyed = self.ids.keyed.into_iter().chain(of_node).filter(|_| !keeping.is_forgotten);
         let mut stored = Vec::from_iter(keyed.map(|id| store(id, whole(), keeping.scope, KEY_RETENTION)));

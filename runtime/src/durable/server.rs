@@ -270,7 +270,6 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         active: Default::default(),
         pause: Default::default(),
         suspects: Default::default(),
-        shared_keys: Default::default(),
     });
     slot.get_or_init(|| Arc::clone(&service));
     server.settings.on_queued = Some(idempotency::announce_queued(&service.read_ahead));

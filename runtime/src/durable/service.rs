@@ -19,7 +19,7 @@ use super::{
     commits::writer::Queue,
     format::record::Record,
     guard::{StoreGuard, StoreId},
-    idempotency::{ScopeOf, read_ahead::ReadAhead, shared_keys::SharedKeys},
+    idempotency::{ScopeOf, read_ahead::ReadAhead},
     index::written::Written,
     store::{Action, Applied, StoreError, Table, Write},
     turns::{
@@ -79,7 +79,6 @@ pub(super) struct Service {
     pub(super) active: Active,
     pub(super) pause: Pause,
     pub(super) suspects: Suspects,
-    pub(super) shared_keys: SharedKeys,
 }
 
 /// The latest activation of each loaded entity.

@@ -4,8 +4,7 @@ use qmesh::Rules;
 
 /// Whether one of the patterns matches a name. A pattern is a name, or a prefix followed by `*`.
 pub(crate) fn any_matches(patterns: &[String], name: &str) -> bool {
-    // `Rules` allows a `*` anywhere. Here, a pattern with a `*` before its end matches nothing, as on older
-    // nodes of the same mesh.
+    // `Rules` allows a `*` anywhere. Here, a pattern with a `*` before its end matches nothing.
     let is_supported = |pattern: &str| !pattern.strip_suffix('*').unwrap_or(pattern).contains('*');
     patterns.iter().any(|pattern| is_supported(pattern) && Rules::pattern_matches(pattern, name))
 }

@@ -62,7 +62,6 @@ pub use roots::web_connector;
 #[doc(hidden)]
 pub use shares::{Share, Shares};
 
-/// The version that the built-in services announce. It does not follow the crates' version, because policies, callers
-/// and dashboards select instances by it.
+/// The version that the built-in services announce: that of qmesh.
 #[doc(hidden)]
-pub const BUILT_IN_VERSION: &str = "0.1.0";
+pub const BUILT_IN_VERSION: &str = env!("CARGO_PKG_VERSION");

@@ -1,4 +1,4 @@
-//! What the services of replicated data need from a listener: the caller's claims, a check of restricted
+//! What the services of replicated data need from a listener: the caller's claims, the restricted
 //! methods, and values that survive decoding. Not a stable API.
 
 use qmesh::{Context, NodeRef};
@@ -13,6 +13,7 @@ const RESTRICTED: [(&str, &str); 3] =
 /// The end of the error for a restricted method.
 pub const RESTRICTED_HINT: &str = "; it needs a rule that names it without `*`";
 /// The metadata entry by which a listener shows that it restricts methods. No listener accepts it from a client.
+/// The restricted methods of 0.1.4 check it; remove with 0.1.6.
 const RESTRICTS: &str = "qmesh-restricts";
 /// serde_json decodes an object with this key as the JSON text in its value.
 pub const RESERVED_KEY: &str = "$serde_json::private::RawValue";
@@ -30,18 +31,7 @@ pub fn is_restricted(service: &str, method: &str) -> bool {
     RESTRICTED.contains(&(service, method)) || (is_service(service) && service.ends_with("Owner"))
 }
 
-/// Checks, in a restricted method, that the call did not come through a listener of an earlier version.
-///
-/// # Errors
-/// The listener may have applied a wildcard.
-pub fn check_listener(cx: &Context) -> Result<(), String> {
-    if is_outsider(cx) && cx.metadata().get(RESTRICTS).is_none() {
-        return Err("this method needs a gateway of the owners' version".to_owned());
-    }
-    Ok(())
-}
-
-/// Adds a caller's claims to a call of one of the services, and the entry for [`check_listener`]. Claims that do not
+/// Adds a caller's claims to a call of one of the services, and the entry that 0.1.4 checks. Claims that do not
 /// fit become an empty entry.
 pub fn add_claims(node: &NodeRef, service: &str, claims: Option<&str>, metadata: &mut Vec<(String, String)>) {
     if RESTRICTED.iter().any(|(restricted, _)| *restricted == service) {
@@ -57,11 +47,7 @@ pub fn add_claims(node: &NodeRef, service: &str, claims: Option<&str>, metadata:
 /// metadata.
 #[must_use]
 pub fn claims(cx: &Context) -> Option<&str> {
-    cx.metadata().get(CLAIMS).filter(|_| is_outsider(cx))
-}
-
-fn is_outsider(cx: &Context) -> bool {
-    cx.original_caller().is_external()
+    cx.metadata().get(CLAIMS).filter(|_| cx.original_caller().is_external())
 }
 
 /// Checks that decoding valid JSON as a `serde_json::Value` keeps its meaning.

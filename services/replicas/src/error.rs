@@ -75,7 +75,6 @@ impl ErrorCode for Error {
         match self {
             Self::Conflict { .. } | Self::Limit(_) => Some(Cause::Public),
             Self::Unavailable(_) | Self::Unknown(_) => Some(Cause::Internal),
-            // Only those of older nodes may quote a cause.
             Self::Denied(_) | Self::Invalid(_) => None,
         }
     }

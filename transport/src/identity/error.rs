@@ -113,24 +113,6 @@ pub enum IdentityError {
         /// The OS error.
         source: io::Error,
     },
-    /// A file has invalid contents.
-    #[deprecated(note = "never returned: the problem itself is returned, for example `Pem` or `KeyMismatch`")]
-    #[error("{}: {problem}", path.display())]
-    InFile {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with the file.
-        problem: Box<Self>,
-    },
-    /// The given CA did not issue the certificate.
-    #[deprecated(note = "never returned: `Certificate` is returned, with `UnknownAuthority`")]
-    #[error("{} does not come from the authority in {}", certificate.display(), authority.display())]
-    NotIssuedBy {
-        /// The certificate file.
-        certificate: PathBuf,
-        /// The CA certificate file.
-        authority: PathBuf,
-    },
     /// The input is not PEM, or lacks the expected item.
     #[error("the {0} is not readable PEM")]
     Pem(&'static str),

@@ -30,7 +30,7 @@ pub(super) struct Owner {
     /// A random number by which another mesh asks for the store. Every running node of the owner removes it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) claim: Option<u64>,
-    /// Rises while the store is written to. Nodes of cc31c7e8 remove it.
+    /// Rises while the store is written to. A store that 0.1.3 has last written has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) generation: Option<u64>,
     /// The latest minutes of Unix time in which the generation has risen, oldest first. An import removes them.

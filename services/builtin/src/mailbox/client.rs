@@ -144,7 +144,7 @@ impl Mailboxes {
         let send = async |client: MailboxClient, may_be_stored: bool| {
             let attempt = |age_ms| self.attempt_send(&client, message.clone(), age_ms);
             if may_be_stored {
-                Box::pin(resend::retry(&self.node, &client, first_sent_ms, attempt)).await
+                Box::pin(resend::retry(&self.node, first_sent_ms, attempt)).await
             } else {
                 attempt(None).await
             }

@@ -150,7 +150,7 @@ impl Handler {
     }
 }
 
-/// Lists from an instance's report, which earlier versions send too, unless that omits mailboxes.
+/// Lists from an instance's report, unless that omits mailboxes.
 async fn listing(cx: &Context, report: &NodeReport, request: &Request) -> Listing {
     let NodeReport { node, mailboxes, unlisted, .. } = report;
     let mut listing = Listing::of(node, mailboxes, request);

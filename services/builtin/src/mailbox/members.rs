@@ -30,7 +30,7 @@ pub struct Member {
     version: u64,
     /// Its membership status.
     pub standing: Standing,
-    /// The identity of its store. Older versions omit it.
+    /// The identity of its store. An entry that an earlier version has stored lacks it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     store: Option<StoreId>,
 }

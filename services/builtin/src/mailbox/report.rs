@@ -55,10 +55,10 @@ pub struct NodeReport {
     /// Whether all instances share its store. `None` if the node did not report this.
     #[serde(default)]
     pub is_shared: Option<bool>,
-    /// Whether the instance hands mailboxes over and takes them when one is drained. Earlier versions do not.
+    /// Always true, unless the instance is silent. The command of 0.1.4 checks it before a drain; remove with 0.1.6.
     #[serde(default)]
     pub follows_drains: bool,
-    /// The deduplication window in milliseconds. Earlier versions do not report it.
+    /// The deduplication window in milliseconds. Senders of 0.1.4 retry for only 30 s without it.
     #[serde(default)]
     pub deduplication_ms: Option<u64>,
     /// The instances that share the mailboxes. Empty if the store is shared.

@@ -5,11 +5,7 @@ use std::{future::poll_fn, pin::pin, task::Poll};
 
 use qmesh::{CallError, Context, NodeRef};
 
-use crate::mailbox::{
-    Limits, MailboxClient, MailboxError, Receipt,
-    instance::unix_ms,
-    limits::{DEDUPLICATION_MIN, millis},
-};
+use crate::mailbox::{Limits, MailboxError, Receipt, instance::unix_ms, limits::millis};
 
 /// The metadata entry with the milliseconds since the first attempt, by the sender's wall clock.
 const AGE_KEY: &str = "qmesh-resend-age-ms";
@@ -20,10 +16,9 @@ pub(super) struct FirstAttempt {
     unix_ms: u64,
 }
 
-/// Retries a send at one instance. `attempt` gets the age that it has to state.
+/// Retries a send. `attempt` gets the age that it has to state.
 pub(super) async fn retry<F>(
     node: &NodeRef,
-    instance: &MailboxClient,
     first_sent_ms: u64,
     attempt: impl Fn(Option<u64>) -> F,
 ) -> Result<Receipt, CallError<MailboxError>>
@@ -33,12 +28,6 @@ where
     let age_ms = || unix_ms(node).saturating_sub(first_sent_ms);
     loop {
         let mut clock = node.watch_clock();
-        // An earlier version neither reads the age nor states its window.
-        if age_ms() >= millis(DEDUPLICATION_MIN)
-            && instance.report().fail_fast().await?.deduplication_ms.is_none()
-        {
-            return Err(CallError::Service(too_late()));
-        }
         let mut call = pin!(attempt(Some(age_ms())));
         // If the sender is suspended while the call waits for a connection, its age is outdated.
         let unless_suspended = poll_fn(|cx| {
@@ -48,10 +37,6 @@ where
             return result;
         }
     }
-}
-
-fn too_late() -> MailboxError {
-    MailboxError::Invalid("the retry is too late to be deduplicated".to_owned())
 }
 
 /// Marks a call as a retry, if it has an age.
@@ -79,6 +64,6 @@ impl FirstAttempt {
         if now.saturating_sub(self.unix_ms) < millis(limits.deduplication) {
             return Ok(());
         }
-        Err(too_late())
+        Err(MailboxError::Invalid("the retry is too late to be deduplicated".to_owned()))
     }
 }

@@ -29,8 +29,8 @@ async fn a_second_node_is_found_without_configuration() {
     assert_eq!(nodes[0]["id"], dev.summary["id"]);
     assert_eq!(nodes[2]["zone"], "west");
     let all = json!([
-        {"name": "clock.Clock", "nodes": ["dev"], "versions": ["0.1.0"], "warming": []},
-        {"name": "echo.Echo", "nodes": ["dev", "echo", "echo-2"], "versions": ["0.1.0"], "warming": []},
+        {"name": "clock.Clock", "nodes": ["dev"], "versions": [env!("CARGO_PKG_VERSION")], "warming": []},
+        {"name": "echo.Echo", "nodes": ["dev", "echo", "echo-2"], "versions": [env!("CARGO_PKG_VERSION")], "warming": []},
     ]);
     host.eventually(&["services"], |services| *services == all).await;
 }
@@ -94,7 +94,10 @@ async fn the_default_output_is_a_plain_table() {
     assert!(tree.contains(&format!("\n├─ listener/{}", dev.url())), "{tree}");
     assert!(tree.contains("\n├─ service/echo.Echo "), "{tree}");
     let services = host.run(&["services"]).await.stdout;
-    assert!(services.contains("clock.Clock  dev    0.1.0\n"), "{services}");
+    assert!(
+        services.contains(concat!("clock.Clock  dev    ", env!("CARGO_PKG_VERSION"), "\n")),
+        "{services}"
+    );
     assert!([nodes, tree, services].iter().all(|text| !text.contains('\u{1b}')), "colours are for terminals");
 }
 

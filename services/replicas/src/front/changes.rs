@@ -74,7 +74,6 @@ impl Changes for Front {
         prefix: Option<String>,
         wait_ms: Option<u64>,
     ) -> Result<ChangedNames, Error> {
-        qmesh_ingress::replicas::check_listener(cx).map_err(Error::Denied)?;
         let kind = match kind {
             DataKind::Map => Kind::Map,
             DataKind::Document => Kind::Document,

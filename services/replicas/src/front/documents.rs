@@ -32,7 +32,6 @@ pub(crate) fn server() -> qmesh::Server<DocumentsContract, Front> {
 }
 
 async fn remove(cx: &Context, method: &str, name: &str, part: Removal) -> Result<bool, Error> {
-    qmesh_ingress::replicas::check_listener(cx).map_err(Error::Denied)?;
     let (remote, origin) =
         (Remote::new(cx.node_ref(), Kind::Document, name)?, Origin::of(cx, SERVICE, method));
     let owner = remote.client::<DocumentOwnerClient>();

@@ -144,13 +144,6 @@ impl Rules {
         self.find_matching_rules(|callers| callers.matches_name(role, name), service, method)
     }
 
-    /// As [`explain_call`](Self::explain_call).
-    #[must_use]
-    #[deprecated(note = "use `explain_call`, which takes the role and the name as separate arguments")]
-    pub fn explain(&self, (role, name): (Role, &str), service: &str, method: &str) -> Verdict {
-        self.explain_call(role, name, service, method)
-    }
-
     /// Whether `text` matches `pattern`, in which `*` stands for any number of characters. Rules
     /// match the names of callers, services and methods this way.
     #[must_use]

@@ -43,8 +43,8 @@ pub enum BackupError {
     /// The named node holds mailboxes and is unavailable.
     #[error("{0} has mailboxes, and is unavailable")]
     Away(String),
-    /// The named node runs a version that does not support backups.
-    #[error("{0} does not serve {SERVICE}; update it to a version of qmesh with backups")]
+    /// The named node serves mailboxes, but not their backups.
+    #[error("{0} does not serve {SERVICE}")]
     Unsupported(String),
     /// The named nodes disagree about their store or their member list.
     #[error("{0} and {1} disagree about their store or their member list")]

@@ -58,7 +58,7 @@ impl MailboxState {
             let mailbox = &*self.name;
             tracing::error!(target: "qmesh::mailbox", mailbox, why, "a stored row is damaged, and is set aside as a dead letter");
         }
-        // Older versions cannot decode a new `DeadReason`, so reuse an existing variant.
+        // 0.1.4 cannot decode a new `DeadReason`, so reuse an existing variant.
         let dead = Dead { reason: DeadReason::Rejected, detail: format!("damaged in the store: {why}") };
         let entry = Entry { fate: MessageState::Dead(Box::new(dead)), damaged: true, key: None, ..entry };
         self.write(seq, Change::Set { entry: seal(&entry), body: None }, ctx);

@@ -1,7 +1,7 @@
 //! The task that keeps an index equal to the store. It works only while indexers ask.
 //!
 //! The instances' hints make it prompt. Scans of the store make it complete, because hints are lost with their
-//! instance, and earlier versions give none.
+//! instance.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
