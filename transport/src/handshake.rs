@@ -26,7 +26,7 @@ pub(crate) enum Refusal {
 
 /// The error for a node at `address` that does not support the join protocol.
 pub(crate) fn join_unsupported(address: &Address) -> DialError {
-    let reason = "it admits no new hosts: its version is too old, or joining is disabled there".to_owned();
+    let reason = "it admits no new hosts: joining is disabled there".to_owned();
     DialError::RefusedByPeer { address: address.clone(), reason }
 }
 

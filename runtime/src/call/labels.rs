@@ -153,8 +153,7 @@ impl Labels {
         }
     }
 
-    /// The size of the metadata and the key in bytes. The key counts towards the metadata limit, because
-    /// older peers allow no extra space for it.
+    /// The size of the metadata and the key in bytes. The key counts towards the metadata limit.
     #[inline]
     pub(crate) fn bytes(&self) -> usize {
         if self.is_empty() {

@@ -45,8 +45,7 @@ pub enum RawError {
 pub struct OwnError {
     /// The error in the codec of the call.
     pub value: Bytes,
-    /// The `Display` output of the error. If the type does not implement `Display`, or the service runs on an
-    /// older node, this is the error as JSON.
+    /// The `Display` output of the error. If the type does not implement `Display`, this is the error as JSON.
     pub text: String,
     /// The error code, if the type [provides one](crate::ErrorCode).
     pub code: Option<Code>,

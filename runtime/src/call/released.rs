@@ -1,9 +1,9 @@
-//! What the runtime must know about built-in services by name, because released nodes and rules do not say it.
+//! What the runtime must know about built-in services by name, because rules do not say it.
 
 /// The only service with stored data that is no durable one.
 pub(crate) const MAILBOX_SERVICE: &str = "mailbox.Mailbox";
 
-/// Finds the rule that allows a call, or one that did its work in a7e3c939. The handlers of these calls also
+/// Finds the rule that allows a call, or an equivalent one (`docs/operate/security.md`). The handlers of these calls also
 /// check the rule for that work, so no caller gains a right.
 pub(crate) fn allowed_by<T>(
     service: &str,

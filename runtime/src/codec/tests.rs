@@ -89,7 +89,7 @@ proptest! {
         }
     }
 
-    /// Older nodes encode and decode with rmp-serde.
+    /// The codec `msgpack` is that of rmp-serde.
     #[test]
     fn plain_messagepack_is_compatible_with_rmp_serde(
         (numbers, floats) in (collection::vec(num::i64::ANY, 0..20), (num::f32::ANY, num::f64::ANY)),

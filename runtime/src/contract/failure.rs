@@ -30,8 +30,8 @@ pub enum Outcome {
 
 /// The reason why a call failed.
 ///
-/// Every version can deserialize a serialized reason, for example inside a service's own error. Reasons added
-/// after version 0.1.0 are therefore serialized as `Unavailable`.
+/// Inside a service's own error, `Moving`, `Stale` and `Other` are serialized as `Unavailable`. The serialized names
+/// are part of every contract and every state that contains a [`Failure`], and a new one would break their callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 #[non_exhaustive]
@@ -118,19 +118,19 @@ struct FailureInner {
     service: String,
     method: String,
     endpoint: Option<String>,
-    /// The call's trace id. Older nodes do not send it.
+    /// The call's trace id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trace: Option<String>,
-    /// The handler that made the call. Older nodes do not send it.
+    /// The handler that made the call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     caller: Option<String>,
-    /// The status code with which a sender ended its stream. Older nodes do not send it.
+    /// The status code with which a sender ended its stream.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     code: Option<Code>,
     /// An encoded `google.rpc.Status` with error details, or empty. Only the wire protocol carries it.
     #[serde(skip)]
     status_details: Vec<u8>,
-    /// The time until a rate limit admits the next call. Older nodes do not send it.
+    /// The time until a rate limit admits the next call.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retry_after: Option<Duration>,
     /// Only the wire protocol carries it.

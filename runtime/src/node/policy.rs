@@ -178,7 +178,7 @@ impl Host for NodeInner {
                 _ => {}
             }
         }
-        // Weight 0 moves the keys of the drained services, and also reaches older callers.
+        // Weight 0 moves the keys of the drained services.
         self.update_weights();
     }
 }

@@ -152,7 +152,7 @@ impl NodeInner {
         &self.services.former
     }
 
-    /// Whether any node declares this service internal. Older nodes declare nothing.
+    /// Whether any node declares this service internal.
     pub(crate) fn knows_as_internal(&self, name: &str) -> bool {
         let snapshot = self.snapshot();
         self.serves_internal(name)

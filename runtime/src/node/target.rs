@@ -119,8 +119,7 @@ impl Target {
         })
     }
 
-    /// Checks that a session is with the target's incarnation. The calling node must check this itself,
-    /// because a peer with an older qmesh version does not.
+    /// Checks that a session is with the target's incarnation.
     ///
     /// # Errors
     /// *Not executed* if the session is with a later incarnation, and *not sent* if it is with an earlier

@@ -4,8 +4,8 @@ mod binary;
 mod from_proto;
 mod from_rust;
 pub(crate) mod marks;
-mod older_nodes;
 pub(crate) mod signature;
+mod unmarked;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 

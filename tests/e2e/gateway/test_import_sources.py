@@ -230,7 +230,7 @@ def test_from_files(mesh: GatewayMesh) -> None:
         echoes(gateway, "audit.Audit", {"who": "ann"})
         echoes(gateway, "diary.v1.Diary", {"start": "2026-01-02T03:04:05Z"})
         described = json.loads(qmesh(mesh, "contract", "show", "-o", "json").stdout)
-        # A `get` stays exclusive, so that older gateways keep its mutation.
+        # A `get` stays exclusive, so that it keeps its mutation.
         reading = {each["service"]: each["methods"][0]["exclusive"] for each in described if each["methods"][0]["idempotent"]}
         assert reading == {"shop.v1.Catalog": False, "web.Pages": True}, "the services that only read"
 

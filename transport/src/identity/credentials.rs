@@ -107,7 +107,7 @@ impl Credentials {
     /// `newer`, with our id and our revocations.
     ///
     /// If `newer` has another key, the chain gets one more certificate, in which the key that our id comes
-    /// from names its successor. Older versions ignore that certificate, and see a node with another id.
+    /// from names its successor.
     ///
     /// # Errors
     /// `newer` belongs to another owner or mesh, or is a client's certificate with another key.

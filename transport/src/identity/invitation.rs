@@ -156,8 +156,7 @@ impl Invitation {
         iter::once(self.clone()).chain(self.programs.iter().map(of_program))
     }
 
-    /// Selects the addresses to put in a token. Older versions can only parse tokens with `quic` addresses,
-    /// so other schemes are omitted if there is a `quic` address.
+    /// Selects the addresses to put in a token. If there is a `quic` address, other schemes are omitted.
     pub(super) fn select_addresses(addresses: Vec<Address>) -> Vec<Address> {
         let is_quic = |address: &Address| matches!(address, Address::Quic { .. });
         let has_quic = addresses.iter().any(is_quic);

@@ -163,7 +163,7 @@ impl Issuer {
         self.remove_expired();
         // Record the current revocation list number, so that `admit` can detect a later revocation.
         let line = format!("{} {}", invitation.token(), authority.number_for_certificates());
-        // Each file has the whole token. So an older node, which would not tie a program to its host, admits none.
+        // Each file has the whole token.
         for part in invitation.parts() {
             files::write(&self.path(part.id()), &line)?;
         }
@@ -352,7 +352,7 @@ mod tests {
         let issuer = Issuer::open(dir.path()).unwrap();
         let [quic, memory] = ["quic://10.0.0.5:4433", "memory://cellar"].map(|text| text.parse().unwrap());
         let invitation = issuer.invite("attic", Role::Node, vec![memory, Address::clone(&quic)]).unwrap();
-        assert_eq!(invitation.addresses(), [quic], "older versions cannot parse a token with other schemes");
+        assert_eq!(invitation.addresses(), [quic]);
         let token = invitation.token();
         let content = data_encoding::BASE64URL_NOPAD.decode(&token.as_bytes()["qmesh_".len()..]).unwrap();
         let newer = [&content[..content.len() - 4], b"\x0dpigeon://loft"].concat();

@@ -20,7 +20,7 @@ const REFUSAL_BYTES_MAX: usize = 512;
 
 const CERTIFICATE: u8 = 0;
 const REFUSED: u8 = 1;
-/// The suffix that marks a rejection as retryable. Older versions display it as whitespace.
+/// The suffix that marks a rejection as retryable.
 const RETRY_SUFFIX: u8 = b'\n';
 
 /// A joining host's request for a certificate. It proves that the host was invited, without revealing the

@@ -147,7 +147,7 @@ async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target<'_>, ed
 async fn waiters(host: &Arc<dyn Host>, call: &WaitingCall) -> Option<Waiters> {
     let node = NodeId::from_bytes(call.node.as_slice().try_into().ok()?);
     let WaitingCall { entity, handler, blocks_caller, .. } = *call;
-    // Jobs, and the handlers of older nodes, have no number.
+    // Jobs have no number.
     let is_numbered = handler != 0;
     let mut waiters = if node == host.id() {
         let graph = host.wait_graph();

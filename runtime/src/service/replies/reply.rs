@@ -338,7 +338,7 @@ pub(crate) fn put_reply_head(buffer: &mut BytesMut, status: u8, queue_age: u8, r
     buffer.put_slice(&[status | status::SPENT, queue_age]);
     frame::put_varint(buffer, report.retries_spent.into());
     if report.is_uncaught {
-        // Older nodes reject an unknown flag, but read a padded varint as the same number.
+        // The protocol marks an uncaught error by a padded varint, which has the same value.
         let last = buffer.len() - 1;
         buffer[last] |= 0x80;
         buffer.put_u8(0);

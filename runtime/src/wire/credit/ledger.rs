@@ -17,8 +17,7 @@ const PROBATION_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// The total bytes that the streams may borrow. `None` until the peer announces its budget. Older
-    /// versions announce no budget and send no reports.
+    /// The total bytes that the streams may borrow. `None` until the peer announces its budget.
     budget: Option<u64>,
     /// The bytes that all streams together have borrowed from the budget.
     borrowed: u64,

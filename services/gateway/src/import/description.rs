@@ -92,7 +92,7 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
         download,
         one_way: false,
         idempotent: is_idempotent(method),
-        // A `get` route does not count here, because older gateways would drop the method's GraphQL mutation.
+        // A `get` route does not count here, so that the method keeps its GraphQL mutation.
         exclusive: declared_level(method) != Some(IdempotencyLevel::NoSideEffects),
     }
 }
@@ -164,6 +164,6 @@ mod tests {
         let service = compiler.descriptor_pool().get_service_by_name("S").unwrap();
         let retried: Vec<_> = service.methods().map(|method| is_idempotent(&method)).collect();
         assert_eq!(retried, [true, false, false]);
-        assert!(of("S", &service).methods[0].exclusive, "older gateways keep the mutation of a `get`");
+        assert!(of("S", &service).methods[0].exclusive, "a `get` keeps its mutation");
     }
 }

@@ -114,7 +114,7 @@ fn an_internal_contract_is_lost_to_external_clients_and_still_checked_for_rust()
 }
 
 #[test]
-fn the_maps_of_an_older_node_are_read_as_if_they_had_their_marks() {
+fn the_maps_of_an_old_lock_file_are_read_as_if_they_had_their_marks() {
     let marked = Description::of::<qmesh_replicas::front::MapsContract>();
     let older = marked.clone().with_marks(&[]);
     for description in [older, Description { service: "other.Name".to_owned(), ..marked }] {

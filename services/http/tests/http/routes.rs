@@ -51,7 +51,7 @@ async fn rules_name_a_route_by_its_name_its_verb_or_both() {
     finish(mesh).await;
 }
 
-/// A node of cc31c7e8 recognizes an HTTP service by its fingerprint, and knows only verbs.
+/// A raw caller can name a verb in place of the route.
 #[tokio::test(start_paused = true)]
 async fn the_rules_of_a_route_hold_for_a_caller_that_knows_no_routes() {
     let mesh = serve(1, |_| web_with(echo(), shop())).await;

@@ -1,6 +1,6 @@
-//! Recognizes causes in errors that have no mark, by the wording of released versions.
+//! Recognizes causes in errors that have no mark, by their wording.
 //!
-//! Older nodes send no mark. Released programs also rely on these phrases where they turn a failure into a string.
+//! A program loses the mark where it turns a failure into a string.
 //! Never add a phrase: mark the error instead.
 
 use qmesh::Code;
@@ -17,12 +17,12 @@ const QUOTATIONS: [&str; 10] = [
     // A failure as `Debug` and as JSON.
     "FailureInner {",
     r#"{"outcome":""#,
-    // The uncaught exceptions of grpcio, which older imports do not mark.
+    // The uncaught exceptions of grpcio.
     "Exception calling application: ",
     "Exception iterating responses: ",
     "Unexpected <class ",
 ];
-/// The summary of a store's error, which older mailboxes start with the same words.
+/// The summary of a store's error.
 pub(super) const STORE_FAILED: &str = "the store failed";
 /// The summary of a limit that is not the client's.
 pub(super) const SERVICE_FULL: &str = "the service is full";

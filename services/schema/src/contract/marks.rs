@@ -2,7 +2,7 @@
 
 use qmesh::description::{Description, MethodDescription};
 
-use super::older_nodes;
+use super::unmarked;
 
 fn of_method<'a>(description: &'a Description, mark: &str, method: &str) -> Option<&'a str> {
     description.mark(&format!("{mark}/{method}")).or_else(|| description.mark(mark))
@@ -18,13 +18,13 @@ pub(crate) fn is_package(description: &Description) -> bool {
 }
 
 pub(super) fn advice<'a>(description: &'a Description, method: &str) -> Option<&'a str> {
-    of_method(description, "advice", method).or_else(|| older_nodes::advice(description))
+    of_method(description, "advice", method).or_else(|| unmarked::advice(description))
 }
 
 pub(super) fn writes<'a>(description: &'a Description, method: &MethodDescription) -> Option<&'a str> {
-    of_method(description, "writes", &method.name).or_else(|| older_nodes::writes(description, method))
+    of_method(description, "writes", &method.name).or_else(|| unmarked::writes(description, method))
 }
 
 pub(super) fn changes_with(description: &Description) -> Option<&str> {
-    description.mark("changes_with").or_else(|| older_nodes::changes_with(description))
+    description.mark("changes_with").or_else(|| unmarked::changes_with(description))
 }

@@ -147,8 +147,7 @@ impl EntityManager {
         self.reloads.pending.insert(node, PendingQuery { query, number, awaited_until, _task: task });
     }
 
-    /// Handles the reply to a takeover query. `takeovers` is `None` if the instance runs an older version of
-    /// qmesh.
+    /// Handles the reply to a takeover query. `takeovers` is `None` if the reply lacks the list.
     pub(super) fn answered(&mut self, node: NodeId, number: u64, takeovers: Option<Takeovers>) {
         let Some(pending) = self.reloads.pending.get(&node).filter(|pending| pending.number == number) else {
             return;

@@ -1,8 +1,8 @@
 //! Converts the values of one call, and chooses its codec in the mesh.
 //!
 //! A Rust contract is called in `msgpack-exact` where its types allow that. An endpoint may still reject the
-//! codec or the arguments: it runs on an older node, it has a raw handler, or its type has a form that the
-//! description does not show. The call has then not run, and is sent again as JSON.
+//! codec or the arguments: it has a raw handler, or its type has a form that the description does not show.
+//! The call has then not run, and is sent again as JSON.
 //!
 //! Every conversion writes into memory that is reserved beforehand.
 

@@ -1,4 +1,4 @@
-//! The marks that built-in services lack on nodes, and in lock files, up to commit a7e3c939. Add no name here:
+//! The marks that built-in services lack in lock files of 0.1.2 and earlier. Add no name here:
 //! a contract declares its own marks.
 
 use qmesh::{
