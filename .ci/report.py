@@ -29,8 +29,7 @@ def swarm(report: dict[str, Any], command: list[str]) -> None:
 
 
 def gossip(cells: list[dict[str, Any]], _command: list[str]) -> None:
-    expected = [(protocol, nodes) for protocol in ("chitchat", "pulse") for nodes in (10, 30)]
-    require([(cell["protocol"], cell["nodes"]) for cell in cells] == expected, "meshes are missing")
+    require([cell["nodes"] for cell in cells] == [10, 30], "meshes are missing")
     require(all(cell["changes_at_rest"] == 0 and cell["kill_s"] < 2 for cell in cells), "gossip is wrong or late")
     require(all(cell["churn"]["false_alarms"] == 0 for cell in cells), "a live node was declared dead under churn")
 

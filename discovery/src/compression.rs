@@ -7,11 +7,8 @@
 //! reset      = 45139 u16, 0 u8, 65 u8
 //! ```
 
-#[cfg(feature = "chitchat")]
 mod frames;
-#[cfg(not(feature = "chitchat"))]
-mod no_frames;
-#[cfg(all(test, feature = "chitchat"))]
+#[cfg(test)]
 mod tests;
 
 use std::time::Duration;
@@ -19,8 +16,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-#[cfg(not(feature = "chitchat"))]
-use self::no_frames as frames;
 use crate::Rejection;
 
 const HEADER: [u8; 4] = [0x53, 0xb0, 0, 65];

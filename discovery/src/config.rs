@@ -1,7 +1,7 @@
 //! Gossip settings: intervals, failure detection and limits. chitchat, which is named throughout, is the
-//! third-party gossip crate behind the default protocol.
+//! third-party gossip crate.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 /// The size in bytes of one node's entry in a digest (chitchat's list of all nodes): 2 for the empty name, 8
 /// for the generation, 19 for the address, and 24 for the heartbeat and the versions.
@@ -28,82 +28,34 @@ const _: () = assert!(
     "a full digest leaves room for the largest record"
 );
 
-/// The default protocol.
-#[cfg(feature = "chitchat")]
-const DEFAULT_PROTOCOL: Protocol = Protocol::Chitchat;
-#[cfg(not(feature = "chitchat"))]
-const DEFAULT_PROTOCOL: Protocol = Protocol::Pulse;
-
-/// The gossip protocol. All nodes of a mesh must use the same one, since the protocols are incompatible.
-///
-/// The default is chitchat, or pulses in a program without the `chitchat` feature. If only some programs of a
-/// mesh enable that feature, set the protocol explicitly in all of them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Protocol {
-    /// The protocol of the chitchat crate: nodes compare lists of all records, with 53 bytes per node, when
-    /// their directories differ. Probes and roll calls detect failures. Needs the feature `chitchat`.
-    #[cfg(feature = "chitchat")]
-    Chitchat,
-    /// qmesh's own protocol. Its periodic message, a *pulse*, has one byte per node, and details follow only
-    /// where two nodes' views differ. This protocol draws no random numbers.
-    Pulse,
-}
-
-// === impl Protocol ===
-
-impl Default for Protocol {
-    fn default() -> Self {
-        DEFAULT_PROTOCOL
-    }
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            #[cfg(feature = "chitchat")]
-            Self::Chitchat => "chitchat",
-            Self::Pulse => "pulse",
-        })
-    }
-}
-
 /// The timing and the limits of gossip.
 ///
-/// With chitchat, each node probes one other node in every second interval. A missing response starts a roll
+/// Each node probes one other node in every second interval. A missing response starts a roll
 /// call, which every node must answer within `silence_min`. A silent node is therefore declared dead after
 /// about `silence_min + 3.5 * interval`, or `interval * phi_threshold` if that is longer. An idle node sends
 /// at most about `240 / interval` bytes per second. From 50 to 90 nodes, short timeouts grow by up to 2.5
-/// times, but not beyond the values of [`lan`](Self::lan). `window` and `gap_max`
-/// apply only while the mesh has a node of a version without roll calls.
-///
-/// With [pulses](Protocol::Pulse), a silent node counts as dead after `interval * phi_threshold`,
-/// and at least `silence_min + interval`. Every node sends about `3.6 * (nodes + 7 + 10 * buckets)
-/// / interval` bytes per second, where a bucket has 32 to 64 nodes. Pulses ignore `window`,
-/// `gap_max` and `inbox_messages_max`.
+/// times, but not beyond the values of [`lan`](Self::lan).
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct Config {
-    /// The gossip protocol. Default chitchat, or pulses without the feature `chitchat`.
-    pub protocol: Protocol,
     /// The time between two rounds of gossip. Default 200 ms. Halving the interval doubles the traffic.
     pub interval: Duration,
     /// The failure detector's threshold: how long a node may be silent before it is declared dead, in
-    /// multiples of its mean heartbeat interval. Default 7. A lower value causes false positives, and a
+    /// multiples of `interval`. Default 7. A lower value causes false positives, and a
     /// higher value delays detection.
     pub phi_threshold: f64,
-    /// The minimum silence before a node is declared dead, regardless of its heartbeat rate. Default 1.2 s,
-    /// because busy machines pause. In a small mesh, heartbeats are so frequent that nodes would otherwise
-    /// declare each other dead during such a pause.
+    /// The minimum silence before a node is declared dead, regardless of `interval`. Default 1.2 s, because
+    /// busy machines pause.
     pub silence_min: Duration,
-    /// The number of heartbeat intervals used for the mean. Default 100. Each uses 8 bytes per node.
+    /// Has no effect. The manual of 0.1.4 lists it, so programs may set it.
+    #[doc(hidden)]
     pub window: usize,
-    /// Heartbeat intervals longer than this are excluded from the mean. Default 10 s.
+    /// Has no effect, like `window`.
+    #[doc(hidden)]
     pub gap_max: Duration,
     /// How long a dead node is tracked and occasionally sent gossip. Default 5 min. Dead nodes and earlier
     /// generations of a node (one per start of its gossip) count towards [`nodes_max`](Self::nodes_max) for
-    /// this long, unless they are evicted for a new node. The time is halved while the mesh has a chitchat
-    /// node of a version without roll calls.
+    /// this long, unless they are evicted for a new node.
     pub dead_grace: Duration,
     /// Maximum nodes in the mesh. Near the limit, dead nodes and earlier generations are evicted for new
     /// nodes. If there are none, a node beyond it is rejected and counted. The default and maximum is 1,100,
@@ -129,7 +81,6 @@ impl Config {
     #[must_use]
     pub const fn local() -> Self {
         Self {
-            protocol: DEFAULT_PROTOCOL,
             interval: Duration::from_millis(200),
             phi_threshold: 7.0,
             silence_min: Duration::from_millis(1200),
@@ -154,15 +105,14 @@ impl Config {
         }
     }
 
-    /// The preset for several data centres: an interval of 1 s, threshold 12, silence of at least 8 s, gaps
-    /// up to 30 s. Dead nodes are tracked for 30 min.
+    /// The preset for several data centres: an interval of 1 s, threshold 12, silence of at least 8 s. Dead
+    /// nodes are tracked for 30 min.
     #[must_use]
     pub const fn wan() -> Self {
         Self {
             interval: Duration::from_secs(1),
             phi_threshold: 12.0,
             silence_min: Duration::from_secs(8),
-            gap_max: Duration::from_secs(30),
             dead_grace: Duration::from_mins(30),
             ..Self::local()
         }
@@ -187,8 +137,6 @@ impl Config {
             "silence_min",
             "must be at most 2 * interval * phi_threshold",
         )?;
-        check(self.window >= 5, "window", "must be at least 5")?;
-        check(self.gap_max >= self.interval * 2, "gap_max", "must be at least 2 * interval")?;
         check(
             self.dead_grace >= self.silence() * 4,
             "dead_grace",
@@ -198,12 +146,12 @@ impl Config {
         check(self.inbox_messages_max > 0, "inbox_messages_max", "must be at least 1")
     }
 
-    /// The silence after which a node is declared dead, assuming one heartbeat per interval.
+    /// The silence after which a node is declared dead, unless `silence_min` is longer.
     pub(crate) fn silence(&self) -> Duration {
         self.interval.mul_f64(self.phi_threshold)
     }
 
-    /// How long other nodes may keep reporting heartbeats of a node that has stopped.
+    /// How long other nodes may keep reporting a node that has stopped.
     pub(crate) fn stale_report_window(&self) -> Duration {
         self.silence().max(self.silence_min) * 4
     }
@@ -235,8 +183,6 @@ mod tests {
             (Config { interval: Duration::ZERO, ..local() }, "interval"),
             (Config { phi_threshold: f64::NAN, ..local() }, "phi_threshold"),
             (Config { silence_min: Duration::MAX, ..local() }, "silence_min"),
-            (Config { window: 0, ..local() }, "window"),
-            (Config { gap_max: Duration::ZERO, ..local() }, "gap_max"),
             (Config { dead_grace: Duration::from_secs(1), ..local() }, "dead_grace"),
             (Config { nodes_max: NODES_MAX + 1, ..local() }, "nodes_max"),
             (Config { inbox_messages_max: 0, ..local() }, "inbox_messages_max"),

@@ -25,13 +25,13 @@ use parking_lot::Mutex;
 use qmesh_transport::NodeId;
 use tokio::sync::Notify;
 
+pub(crate) use self::reducer::Event;
 use self::reducer::Reducer;
 pub use self::{
     departures::Departure,
     snapshot::Snapshot,
     watch::{Change, Watch},
 };
-use crate::membership::Event;
 
 /// This node's view of the live nodes and their services. Cheap to clone; all clones share the same state.
 #[derive(Clone)]

@@ -9,11 +9,9 @@ use bytes::Bytes;
 use qmesh_transport::{Authority, Credentials, Identity};
 use rustls_pki_types::UnixTime;
 
-#[cfg(feature = "chitchat")]
-pub use crate::gossip::fuzzing::{discovery_gossip_filter, discovery_gossip_message};
 use crate::{Decompressor, config::MESSAGE_BYTES_MAX};
 pub use crate::{
-    pulse::fuzzing::{discovery_pulse_machine, discovery_pulse_message},
+    gossip::fuzzing::{discovery_gossip_filter, discovery_gossip_message},
     record::fuzzing::{discovery_record, discovery_record_text},
     seeds::fuzzing::discovery_address_file,
 };
@@ -61,8 +59,6 @@ qmesh_test_support::fuzz_test! {
     discovery_compression: 1 << 20,
     discovery_gossip_filter: 6 << 20,
     discovery_gossip_message: 6 << 20,
-    discovery_pulse_machine: 1 << 20,
-    discovery_pulse_message: 1 << 20,
     discovery_record: 32 << 10,
     discovery_record_text: 16 << 10,
 }

@@ -15,13 +15,11 @@ use parking_lot::Mutex;
 use qmesh_transport::{Credentials, NodeId, PeerIdentity};
 use tokio::time::{Instant, timeout};
 
-#[cfg(feature = "chitchat")]
-use crate::gossip::Gossip;
 use crate::{
-    Announcement, Carrier, Config, ConfigError, Directory, GossipStats, GossipStopped, NodeState, Protocol,
+    Announcement, Carrier, Config, ConfigError, Directory, GossipStats, GossipStopped, NodeState,
     RecordTooLarge,
-    membership::{Event, Membership},
-    pulse::Pulses,
+    directory::Event,
+    gossip::Gossip,
     record::{Order, Sealed},
 };
 
@@ -91,8 +89,7 @@ struct Node {
     incarnation: u64,
     interval: Duration,
     directory: Directory,
-    /// The gossip protocol.
-    membership: Arc<dyn Membership>,
+    gossip: Gossip,
     own: Mutex<OwnRecord>,
     /// Prevents concurrent calls of `restart`.
     restart_lock: tokio::sync::Mutex<()>,
@@ -159,21 +156,16 @@ impl GopherMap {
     ) -> Result<Self, StartError> {
         config.validate()?;
         let directory = Directory::new(credentials.id());
-        let interval = config.interval;
-        let gossip_credentials = credentials.clone();
-        let membership: Arc<dyn Membership> = match config.protocol {
-            #[cfg(feature = "chitchat")]
-            Protocol::Chitchat => {
-                Arc::new(Gossip::new(config, gossip_credentials, carrier, directory.clone()))
-            }
-            Protocol::Pulse => Arc::new(Pulses::new(&config, gossip_credentials, carrier, directory.clone())),
+        let node = Node {
+            id: credentials.id(),
+            incarnation,
+            interval: config.interval,
+            gossip: Gossip::new(config, credentials.clone(), carrier, directory.clone()),
+            directory,
+            own: Mutex::new(OwnRecord { credentials, announcement, generation: 0, version: 0 }),
+            restart_lock: tokio::sync::Mutex::default(),
+            suspicions: AtomicU64::new(0),
         };
-        let own = OwnRecord { credentials, announcement, generation: 0, version: 0 };
-        Self::start_prepared(Node::new(membership, directory, interval, incarnation, own)).await
-    }
-
-    /// Starts gossip for an already constructed `Node`. Tests use this to supply a fake protocol.
-    async fn start_prepared(node: Node) -> Result<Self, StartError> {
         let map = Self { node: Arc::new(node) };
         map.restart().await?;
         Ok(map)
@@ -228,65 +220,42 @@ impl GopherMap {
     /// Returns the identity in the newest record of another node, if its certificate is valid now.
     #[must_use]
     pub fn identity_of(&self, id: NodeId) -> Option<PeerIdentity> {
-        let text = self.node.membership.signed_record(id)?;
+        let text = self.node.gossip.signed_record(id)?;
         let credentials = self.node.own.lock().credentials.clone();
         crate::record::signer(&text, &credentials, crate::now::Now::read().wall)
-    }
-
-    /// Whether the newest record of another node shows that it would not recognize a node whose [key has
-    /// changed](Credentials::followed_by).
-    #[must_use]
-    pub fn predates_succession(&self, id: NodeId) -> bool {
-        self.node.membership.signed_record(id).is_some_and(|text| crate::record::predates_succession(&text))
-    }
-
-    /// Whether the newest record of another node shows that it neither signs its hole punching messages, nor
-    /// forwards the signatures of others.
-    #[must_use]
-    pub fn predates_signed_rendezvous(&self, id: NodeId) -> bool {
-        self.node
-            .membership
-            .signed_record(id)
-            .is_some_and(|text| crate::record::predates_signed_rendezvous(&text))
-    }
-
-    /// Whether the newest record of another node shows that it places keys without the shares of a split.
-    #[must_use]
-    pub fn predates_split_keys(&self, id: NodeId) -> bool {
-        self.node.membership.signed_record(id).is_some_and(|text| crate::record::predates_split_keys(&text))
     }
 
     /// Removes nodes from the directory if their certificates have been revoked since verification. Call it
     /// when the [`Revocations`](qmesh_transport::Revocations) of this node's credentials have changed. Later
     /// records with such a certificate are ignored.
     pub fn recheck(&self) {
-        self.node.membership.recheck();
+        self.node.gossip.recheck();
     }
 
     /// Handles a message that the [`Carrier`] of `from` sent. `from` must be the id authenticated by the
     /// session, and must belong to a node, not to a client. Never blocks. Invalid messages are counted in
     /// [`stats`](Self::stats).
     pub fn received(&self, from: NodeId, message: Bytes) {
-        self.node.membership.received(from, message);
+        self.node.gossip.received(from, message);
     }
 
     /// Reports that data of any kind arrived from a peer at `at` or later. The peer then counts as alive for
     /// at least [`Config::silence_min`] from that time, even if its gossip is delayed. A peer that was
     /// declared dead with [`bury`](Self::bury) stays dead.
     pub fn heard(&self, peer: NodeId, at: Instant) {
-        self.node.membership.heard(peer, at);
+        self.node.gossip.heard(peer, at);
     }
 
     /// Reports how many addresses the seeds list when this node starts. Nodes that start together can starve
     /// each other of CPU time, so the node is slower to declare a peer dead until it has met half as many,
-    /// for a time that grows with their number. [Pulses](Protocol::Pulse) ignore it.
+    /// for a time that grows with their number.
     pub fn expect_nodes(&self, count: usize) {
-        self.node.membership.expect_nodes(count);
+        self.node.gossip.expect_nodes(count);
     }
 
     /// Starts gossip with a peer at once. Call it when a session with the peer is open.
     pub fn greet(&self, peer: NodeId) {
-        self.node.membership.greet(peer);
+        self.node.gossip.greet(peer);
     }
 
     /// Marks a peer as suspected, because this node or another one lost its session with the peer. This alone
@@ -295,13 +264,7 @@ impl GopherMap {
     /// when it is heard from or [greeted](Self::greet).
     pub fn suspect(&self, peer: NodeId) {
         self.node.suspicions.fetch_add(1, Relaxed);
-        self.node.membership.suspect(peer);
-    }
-
-    /// Reports that an idle session with a peer was closed gracefully. The peer stays alive as long as any
-    /// node hears from it. This is the counterpart of [`greet`](Self::greet).
-    pub fn part(&self, peer: NodeId) {
-        self.node.membership.part(peer);
+        self.node.gossip.suspect(peer);
     }
 
     /// Declares a peer dead on this node immediately. Call it only if the peer's process has certainly
@@ -309,24 +272,23 @@ impl GopherMap {
     /// again when it is [greeted](Self::greet) or sends a message directly.
     #[doc(alias = "declare_dead")]
     pub fn bury(&self, peer: NodeId) {
-        self.node.membership.bury(peer);
+        self.node.gossip.bury(peer);
     }
 
-    /// Waits until gossip stops, and returns the reason. Gossip by [pulses](Protocol::Pulse) runs only while
-    /// this future is polled. Afterwards, call [`restart`](Self::restart): at once after
+    /// Waits until gossip stops, and returns the reason. Afterwards, call [`restart`](Self::restart): at once after
     /// [`GossipStopped::Superseded`], with backoff after [`GossipStopped::Broken`], and never after a
     /// graceful stop ([`GossipStopped::InOrder`]).
     ///
     /// # Cancel safety
     /// This method is cancel safe: the next call still reports a stop that was missed.
     pub async fn stopped(&self) -> GossipStopped {
-        self.node.membership.stopped().await
+        self.node.gossip.stopped().await
     }
 
     /// Takes the message of the panic that ended the run before the last [`restart`](Self::restart), if any.
     #[must_use]
     pub fn take_panic(&self) -> Option<String> {
-        self.node.membership.take_panic()
+        self.node.gossip.take_panic()
     }
 
     /// Restarts gossip, whether or not it has stopped. The record and the directory are preserved. The new
@@ -344,7 +306,7 @@ impl GopherMap {
         let sealed = {
             let mut own = node.own.lock();
             own.check_not_left().map_err(|_left| StartError::Left)?;
-            let newest = own.generation.max(node.membership.newest_generation());
+            let newest = own.generation.max(node.gossip.newest_generation());
             let generation = node.incarnation.max(newest.saturating_add(1));
             let order = Order { incarnation: node.incarnation, generation, version: own.version + 1 };
             let sealed = Sealed::seal(&own.credentials, order, &own.announcement)?;
@@ -352,15 +314,15 @@ impl GopherMap {
             node.directory.apply(Event::Records(vec![Arc::clone(&sealed.record)]));
             sealed
         };
-        node.membership.start(sealed).await;
+        node.gossip.start(sealed).await;
         let snapshot = node.directory.snapshot();
         let peers = snapshot.nodes().map(|record| record.id).filter(|id| *id != node.id);
-        peers.take(GREETED_PEERS_MAX).for_each(|peer| node.membership.greet(peer));
+        peers.take(GREETED_PEERS_MAX).for_each(|peer| node.gossip.greet(peer));
         Ok(())
     }
 
     /// Leaves the mesh gracefully. Announces [`NodeState::Gone`] to connected peers immediately, gossips for
-    /// two more intervals to reach the remaining nodes, and then stops gossip. With chitchat and up to 64
+    /// two more intervals to reach the remaining nodes, and then stops gossip. With up to 64
     /// other nodes, it stops as soon as all of them have acknowledged the announcement. A second call does
     /// nothing.
     ///
@@ -375,16 +337,16 @@ impl GopherMap {
             own.services.clear();
         });
         if announced.is_ok() {
-            let _may_time_out = timeout(self.node.interval * 2, self.node.membership.acknowledged()).await;
+            let _may_time_out = timeout(self.node.interval * 2, self.node.gossip.acknowledged()).await;
         }
-        self.node.membership.stop().await;
+        self.node.gossip.stop().await;
     }
 
     /// Returns the gossip counters since the node started.
     #[must_use]
     pub fn stats(&self) -> GossipStats {
         let suspicions = self.node.suspicions.load(Relaxed);
-        GossipStats { suspicions, ..self.node.membership.stats() }
+        GossipStats { suspicions, ..self.node.gossip.stats() }
     }
 }
 
@@ -399,25 +361,6 @@ impl OwnRecord {
 // === impl Node ===
 
 impl Node {
-    fn new(
-        membership: Arc<dyn Membership>,
-        directory: Directory,
-        interval: Duration,
-        incarnation: u64,
-        own: OwnRecord,
-    ) -> Self {
-        Self {
-            id: own.credentials.id(),
-            incarnation,
-            interval,
-            directory,
-            membership,
-            own: Mutex::new(own),
-            restart_lock: tokio::sync::Mutex::default(),
-            suspicions: AtomicU64::new(0),
-        }
-    }
-
     /// Signs the next version of our record and announces it. Changes nothing on failure.
     fn publish(
         &self,
@@ -430,13 +373,13 @@ impl Node {
             Order { incarnation: self.incarnation, generation: own.generation, version: own.version + 1 };
         let sealed = Sealed::seal(renewed.as_ref().unwrap_or(&own.credentials), order, &announcement)?;
         if let Some(renewed) = renewed {
-            self.membership.renew(renewed.clone());
+            self.gossip.renew(renewed.clone());
             own.credentials = renewed;
         }
         own.announcement = announcement;
         own.version += 1;
         self.directory.apply(Event::Records(vec![Arc::clone(&sealed.record)]));
-        self.membership.announce(sealed);
+        self.gossip.announce(sealed);
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Implements [`Membership`] with the chitchat crate. No other module depends on that crate.
+//! Spreads the records, and detects which nodes are alive. No other module depends on the chitchat crate.
 //!
 //! chitchat reconciles the records. It does not schedule exchanges or detect failures, because its timer
 //! costs CPU time in proportion to the size of the mesh. `pace` and `detector` do that instead.
@@ -28,7 +28,6 @@ mod wire;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatMessage, Deserializable, FailureDetectorConfig, spawn_chitchat,
@@ -42,23 +41,17 @@ use tokio::{
 };
 
 use self::{
-    detector::{Detector, Registration},
+    detector::Detector,
     driver::{Driver, SingleSocketTransport},
     filter::{Filter, FilterResult},
     liveness::Liveness,
     member::{address_of, chitchat_id},
     news::{Audience, FORWARDED_RECORDS_MAX, RelayQueue},
-    pace::Pace,
     wire::Message,
 };
 use crate::{
-    Carrier, Config, Directory, GossipStats, GossipStopped, NodeRecord, NodeState, Rejection,
-    config::DIGEST_ENTRY_BYTES,
-    membership::{Event, Membership},
-    neighbours,
-    now::Now,
-    record::{self, Sealed},
-    tally::Tally,
+    Carrier, Config, Directory, GossipStats, NodeRecord, NodeState, Rejection, config::DIGEST_ENTRY_BYTES,
+    directory::Event, neighbours, now::Now, record::Sealed, tally::Tally,
 };
 
 /// Maximum peers to which a new record is pushed directly. Gossip reaches the rest within a few intervals.
@@ -70,7 +63,28 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The period of chitchat's own timer, which is therefore effectively off.
 const CHITCHAT_TICK: Duration = Duration::from_hours(24 * 365);
 
-/// The chitchat-based membership protocol.
+/// The reason that gossip stopped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum GossipStopped {
+    /// Gossip stopped gracefully, because the node left the mesh.
+    #[error("gossip stopped because the node left the mesh")]
+    InOrder,
+    /// The gossip loop panicked or was aborted. The directory stays as it is until a restart, which
+    /// is safe.
+    #[error("the gossip loop failed")]
+    Broken,
+    /// Another node reported a higher generation of this node, because the clock went back. A restart picks a
+    /// generation above it, and needs no backoff.
+    #[error("a peer reported a newer generation of this node ({generation})")]
+    Superseded {
+        /// The reported generation.
+        generation: u64,
+    },
+}
+
+/// A node's gossip. It lives as long as its node, and may stop and start again; each such run has a higher
+/// generation.
 pub(crate) struct Gossip {
     shared: Arc<Shared>,
     /// The current run of chitchat's loop; `None` before the start and after a stop.
@@ -100,8 +114,6 @@ struct Shared {
     wake_driver: Notify,
     /// Decides which nodes are alive. Inputs only change its state, and the driver sends its messages.
     detector: Mutex<Detector>,
-    /// The rate of periodic exchanges.
-    pace: Mutex<Pace>,
     /// New records that are waiting to be forwarded to the connected peers.
     relay_queue: Mutex<RelayQueue>,
     /// The counters of messages and rejections.
@@ -141,7 +153,6 @@ impl Gossip {
             unsynced: Mutex::default(),
             exchanges: Mutex::default(),
             wake_driver: Notify::new(),
-            pace: Mutex::new(Pace::new(config.interval, Instant::now())),
             relay_queue: Mutex::default(),
             tally: Tally::default(),
             config,
@@ -149,43 +160,8 @@ impl Gossip {
         Self { shared: Arc::new(shared), run: Mutex::default(), panic: Mutex::default() }
     }
 
-    fn received_liveness(&self, from: NodeId, message: Liveness) {
-        self.shared.filter.lock().readmit(message.alive.iter().chain(&message.present).chain([&from]));
-        self.shared.notify_detector(|detector, now| detector.received(from, message, now));
-    }
-
-    fn received_chitchat(&self, from: NodeId, message: Message) {
-        let (shared, tally) = (&*self.shared, &self.shared.tally);
-        let filtered = shared.filter.lock().check_message(from, message, Now::read());
-        let FilterResult { message, records, rejected, unproven, heartbeats, own_heartbeat } = filtered;
-        rejected.into_iter().for_each(|rejection| shared.reject(from, rejection));
-        tally.unproven(unproven);
-        if let Some(heartbeat) = own_heartbeat {
-            tally.own_heartbeat_reported(heartbeat);
-        }
-        let may_be_truncated = records.len() > FORWARDED_RECORDS_MAX;
-        if !records.is_empty() {
-            shared.add_records(from, records);
-        }
-        match message.map(|message| ChitchatMessage::deserialize(&mut &message.encode()[..])) {
-            Some(Ok(message)) => {
-                let queued = QueuedMessage { from, message, may_be_truncated };
-                if self.run.lock().as_ref().is_some_and(|run| run.inbox.try_send(queued).is_err()) {
-                    tally.inbox_full();
-                }
-            }
-            Some(Err(_)) => shared.reject(from, Rejection::Malformed),
-            None => {}
-        }
-        // This also wakes the driver: the message may have revealed a newer generation of this node, or a new
-        // node that can be admitted only after an eviction.
-        shared.notify_detector(|detector, now| detector.received_digest(from, &heartbeats, now));
-    }
-}
-
-#[async_trait]
-impl Membership for Gossip {
-    async fn start(&self, own: Sealed) {
+    /// Starts gossip with our own record, and stops the previous run.
+    pub(crate) async fn start(&self, own: Sealed) {
         let generation = own.record.generation;
         self.shared.filter.lock().start_run(generation);
         self.shared.detector.lock().start_run(generation);
@@ -207,7 +183,8 @@ impl Membership for Gossip {
         let _gone = driver_sender.send(driver);
     }
 
-    fn announce(&self, own: Sealed) {
+    /// Replaces our own record, and sends it to the live peers.
+    pub(crate) fn announce(&self, own: Sealed) {
         let push = Bytes::from(encode_record_push(&own));
         self.shared.set_own_record(own);
         for peer in self.shared.connected_peers().into_iter().take(PUSH_PEERS_MAX) {
@@ -215,7 +192,9 @@ impl Membership for Gossip {
         }
     }
 
-    async fn acknowledged(&self) {
+    /// Resolves once all live peers have acknowledged our newest record. This may never happen, so callers
+    /// use a timeout.
+    pub(crate) async fn acknowledged(&self) {
         let peers = self.shared.connected_peers();
         // There are two cases in which this future never resolves, so that the caller's timeout ends the
         // wait. First, there are too many peers to push the record to all of them: polling them would cost
@@ -242,7 +221,8 @@ impl Membership for Gossip {
         }
     }
 
-    fn received(&self, from: NodeId, message: Bytes) {
+    /// Handles a message from an authenticated peer. Never blocks: messages are dropped when the queue is full.
+    pub(crate) fn received(&self, from: NodeId, message: Bytes) {
         self.shared.tally.received(message.len());
         let handled = if Liveness::has_header(&message) {
             Liveness::decode(&message).map(|message| self.received_liveness(from, message))
@@ -255,42 +235,40 @@ impl Membership for Gossip {
     }
 
     /// Does not wake the driver for a live peer, because this call is frequent and only postpones deadlines.
-    fn heard(&self, peer: NodeId, at: Instant) {
+    pub(crate) fn heard(&self, peer: NodeId, at: Instant) {
         self.shared.detect(|detector| detector.heard(peer, at, Instant::now()));
     }
 
     /// Starts gossip with a peer whose session has just opened.
-    fn greet(&self, peer: NodeId) {
+    pub(crate) fn greet(&self, peer: NodeId) {
         self.shared.notify_detector(|detector, now| detector.greet(peer, now));
         self.shared.request_exchange(peer);
     }
 
-    fn suspect(&self, peer: NodeId) {
-        self.shared.pace.lock().record_change(Instant::now());
+    pub(crate) fn suspect(&self, peer: NodeId) {
         self.shared.notify_detector(|detector, now| detector.suspect(peer, now));
     }
 
-    fn expect_nodes(&self, count: usize) {
+    pub(crate) fn expect_nodes(&self, count: usize) {
         self.shared.notify_detector(|detector, now| detector.expect_nodes(count, now));
     }
 
-    /// Does nothing when an idle session closes, because the carrier reports which sessions exist.
-    fn part(&self, _peer: NodeId) {}
-
     /// Declares a peer dead because its process has exited.
-    fn bury(&self, peer: NodeId) {
+    pub(crate) fn bury(&self, peer: NodeId) {
         self.shared.notify_detector(|detector, now| detector.bury(peer, now));
     }
 
-    fn renew(&self, credentials: Credentials) {
+    pub(crate) fn renew(&self, credentials: Credentials) {
         self.shared.filter.lock().renew(credentials);
     }
 
-    fn signed_record(&self, id: NodeId) -> Option<Arc<str>> {
+    /// The newest record of another node, in its signed form.
+    pub(crate) fn signed_record(&self, id: NodeId) -> Option<Arc<str>> {
         Some(self.shared.filter.lock().newest(id)?.text.as_str().into())
     }
 
-    fn recheck(&self) {
+    /// Checks the known records again, after certificates were revoked.
+    pub(crate) fn recheck(&self) {
         let revoked = self.shared.filter.lock().forget_revoked(Now::read().wall);
         if !revoked.is_empty() {
             self.shared.directory.apply(Event::Revoked(revoked.clone()));
@@ -298,12 +276,13 @@ impl Membership for Gossip {
         }
     }
 
-    fn newest_generation(&self) -> u64 {
+    /// The newest generation of this node that the mesh remembers from earlier runs; 0 if none.
+    pub(crate) fn newest_generation(&self) -> u64 {
         self.shared.filter.lock().newest_own_generation()
     }
 
     /// Waits until the current run ends. `InOrder` means a graceful stop.
-    async fn stopped(&self) -> GossipStopped {
+    pub(crate) async fn stopped(&self) -> GossipStopped {
         loop {
             let current =
                 self.run.lock().as_ref().map(|run| (run.generation, run.handle.termination_watcher()));
@@ -321,18 +300,18 @@ impl Membership for Gossip {
         }
     }
 
-    fn take_panic(&self) -> Option<String> {
+    pub(crate) fn take_panic(&self) -> Option<String> {
         self.panic.lock().take()
     }
 
-    async fn stop(&self) {
+    pub(crate) async fn stop(&self) {
         let run = self.run.lock().take();
         if let Some(run) = run {
             shut_down(run).await;
         }
     }
 
-    fn stats(&self) -> GossipStats {
+    pub(crate) fn stats(&self) -> GossipStats {
         let digest_nodes = self.shared.filter.lock().digest_nodes();
         let roll_calls = self.shared.detector.lock().roll_calls();
         GossipStats {
@@ -341,6 +320,39 @@ impl Membership for Gossip {
             digest_bytes: 2 + digest_nodes * DIGEST_ENTRY_BYTES,
             ..self.shared.tally.stats()
         }
+    }
+
+    fn received_liveness(&self, from: NodeId, message: Liveness) {
+        self.shared.filter.lock().readmit(message.alive.iter().chain(&message.present).chain([&from]));
+        self.shared.notify_detector(|detector, now| detector.received(from, message, now));
+    }
+
+    fn received_chitchat(&self, from: NodeId, message: Message) {
+        let (shared, tally) = (&*self.shared, &self.shared.tally);
+        let filtered = shared.filter.lock().check_message(from, message, Now::read());
+        let FilterResult { message, records, rejected, unproven, own_heartbeat } = filtered;
+        rejected.into_iter().for_each(|rejection| shared.reject(from, rejection));
+        tally.unproven(unproven);
+        if let Some(heartbeat) = own_heartbeat {
+            tally.own_heartbeat_reported(heartbeat);
+        }
+        let may_be_truncated = records.len() > FORWARDED_RECORDS_MAX;
+        if !records.is_empty() {
+            shared.add_records(from, records);
+        }
+        match message.map(|message| ChitchatMessage::deserialize(&mut &message.encode()[..])) {
+            Some(Ok(message)) => {
+                let queued = QueuedMessage { from, message, may_be_truncated };
+                if self.run.lock().as_ref().is_some_and(|run| run.inbox.try_send(queued).is_err()) {
+                    tally.inbox_full();
+                }
+            }
+            Some(Err(_)) => shared.reject(from, Rejection::Malformed),
+            None => {}
+        }
+        // This also wakes the driver: the message may have revealed a newer generation of this node, or a new
+        // node that can be admitted only after an eviction.
+        shared.notify_detector(|detector, now| detector.received_digest(from, now));
     }
 }
 
@@ -354,7 +366,7 @@ async fn shut_down(run: Run) -> Option<String> {
 }
 
 /// Encodes our record as an `Ack` message, which chitchat accepts without a preceding request.
-fn encode_record_push(own: &Sealed) -> Vec<u8> {
+pub(crate) fn encode_record_push(own: &Sealed) -> Vec<u8> {
     Message::Ack { delta: vec![news::delta_of(&own.record, &own.text)] }.encode()
 }
 
@@ -434,7 +446,6 @@ impl Shared {
 
     /// Passes new records to the directory and the failure detector, and queues them for forwarding.
     fn add_records(&self, from: NodeId, records: Vec<Arc<NodeRecord>>) {
-        self.pace.lock().record_change(Instant::now());
         // A new node becomes visible only with a list of live nodes, which is sent to neighbours.
         // Its record takes the same path, since nodes have many sessions while a mesh grows.
         let snapshot = self.directory.snapshot();
@@ -451,8 +462,7 @@ impl Shared {
                 if newest.record.state == NodeState::Gone {
                     detector.remove(id);
                 } else {
-                    let answers_roll_calls = record::answers_roll_calls(&newest.text);
-                    detector.register(Registration { id, generation, answers_roll_calls }, Instant::now());
+                    detector.register(id, generation, Instant::now());
                 }
             }
         });
@@ -471,7 +481,6 @@ impl Shared {
         // Apply the change under the lock, because another thread may have a later one.
         if let Some(alive) = detector.take_change() {
             self.directory.apply(Event::Alive(alive));
-            self.pace.lock().record_change(Instant::now());
             self.wake_driver.notify_one();
         }
         result

@@ -10,7 +10,7 @@
 //!            |                                |
 //!        GopherMap ---- records, life --> Directory
 //!            |
-//!       Membership (chitchat, behind a filter; or pulses)
+//!         Gossip (chitchat, behind a filter)
 //!            |
 //!         Carrier: bytes to a node id
 //! ```
@@ -29,12 +29,9 @@
 //! - `directory`: snapshots, watches, and the pure reducer that builds them
 //! - `config`, `stats`, `tally`, `now`: the settings, the statistics, their counters, and clock readings
 //! - `carrier`, `compression`: the interface to the sessions of the runtime, and what a channel does to large messages
-//! - `membership`: the interface to a membership protocol
 //! - `neighbours`, `suspicions`: the peers that a node stays connected to in a large mesh, and the nodes that
 //!   are suspected or known to be dead
-//! - `gossip`: the implementation of `membership` with the chitchat crate, including its driver, wire format,
-//!   message filter and failure detector
-//! - `pulse`: our own implementation of `membership`, which needs no randomness and no third-party crate
+//! - `gossip`: the protocol: chitchat's driver, the wire format, the message filter and the failure detector
 //! - `gopher_map`: the public handle, which ties the other modules together
 //! - `seeds`: the addresses to dial first
 //! - `fuzzing`: one function for each decoder, in tests and under fuzzers only
@@ -47,27 +44,23 @@ mod directory;
 #[doc(hidden)]
 pub mod fuzzing;
 mod gopher_map;
-#[cfg(feature = "chitchat")]
 mod gossip;
-mod membership;
 mod neighbours;
 mod now;
-mod pulse;
 mod record;
 mod seeds;
 mod stats;
 mod suspicions;
-#[cfg_attr(not(feature = "chitchat"), expect(dead_code, reason = "only chitchat has these events"))]
 mod tally;
 
 #[cfg(feature = "mdns")]
 pub use self::seeds::Mdns;
 pub use self::{
     carrier::Carrier,
-    config::{Config, ConfigError, Protocol},
+    config::{Config, ConfigError},
     directory::{Change, Departure, Directory, Snapshot, Watch},
     gopher_map::{AnnounceError, GopherMap, StartError},
-    membership::GossipStopped,
+    gossip::GossipStopped,
     neighbours::neighbours,
     record::{Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, RecordTooLarge, ServiceRecord},
     seeds::{SeedError, SeedSource},

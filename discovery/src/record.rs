@@ -9,12 +9,7 @@ mod wire;
 use qmesh_transport::{Address, NodeId};
 
 pub use self::sealed::RecordTooLarge;
-#[cfg(feature = "chitchat")]
-pub(crate) use self::sealed::answers_roll_calls;
-pub(crate) use self::sealed::{
-    Order, RecordError, Sealed, is_revoked, open, predates_signed_rendezvous, predates_split_keys,
-    predates_succession, signer,
-};
+pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, signer};
 
 /// Maximum size of a signed record in bytes, including the signature and the certificate chain.
 ///
@@ -24,8 +19,7 @@ pub(crate) use self::sealed::{
 pub const RECORD_BYTES_MAX: usize = 4096;
 
 /// Additional bytes in the record of a node whose key has changed, so that its succession certificate always
-/// fits. That certificate is largest with P-384 keys, at under 880 bytes. Versions without this allowance
-/// reject such a record at any size.
+/// fits. That certificate is largest with P-384 keys, at under 880 bytes.
 pub(crate) const SUCCESSION_BYTES_MAX: usize = 896;
 
 /// The state that a node reports about itself.

@@ -28,7 +28,7 @@ pub struct GossipStats {
     pub heartbeats_overtaken: u64,
     /// How often a node became suspected because this node or another one lost a session with it.
     pub suspicions: u64,
-    /// The number of roll calls, in which all nodes prove that they are alive. Always 0 with pulses.
+    /// The number of roll calls, in which all nodes prove that they are alive.
     pub roll_calls: u64,
     /// The number of nodes that gossip tracks. A restarted node counts once for each generation (start of its
     /// gossip) that is still tracked. Limited by [`Config::nodes_max`](crate::Config::nodes_max).

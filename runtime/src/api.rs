@@ -20,8 +20,7 @@ pub mod directory {
     #[cfg(feature = "mdns")]
     pub use qmesh_discovery::Mdns;
     pub use qmesh_discovery::{
-        Change, Directory, NodeRecord, NodeState, Protocol as GossipProtocol, SeedError, SeedSource,
-        ServiceRecord, Snapshot, Watch,
+        Change, Directory, NodeRecord, NodeState, SeedError, SeedSource, ServiceRecord, Snapshot, Watch,
     };
 }
 

@@ -448,12 +448,10 @@ impl NodeBuilder {
         )
     }
 
-    /// Configures a simulated node with a random seed, its own wall clock, and the gossip protocol of the
-    /// simulated mesh.
+    /// Configures a simulated node with a random seed and its own wall clock.
     #[cfg(feature = "testing")]
-    pub(crate) fn simulated(mut self, seed: u64, clock: WallClock, gossip: crate::GossipProtocol) -> Self {
+    pub(crate) fn simulated(mut self, seed: u64, clock: WallClock) -> Self {
         (self.random, self.clock) = (Arc::new(Random::seeded(seed)), clock);
-        self.config.gossip.protocol = gossip;
         self
     }
 

@@ -5,7 +5,6 @@ use std::{future::poll_fn, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
 use prost::Message;
-use qmesh_discovery::Protocol as GossipProtocol;
 use qmesh_test_support::golden;
 use qmesh_transport::{Credentials, NodeId};
 use serde::Serialize;
@@ -76,12 +75,18 @@ async fn encoded_frames_match_the_golden_vectors() {
 
 fn control_messages() -> Vec<Vector> {
     let credentials = Credentials::from_pem(golden::CERTIFICATE, golden::KEY, golden::AUTHORITY).unwrap();
-    let gossip = Some(GossipProtocol::Chitchat);
     let timeout = Duration::ZERO;
     // The node has lost no sessions, and does not issue certificates.
     let (lost, issues) = (LostDials::default(), None);
-    let own =
-        LocalHello { credentials: &credentials, incarnation: 7, dial: 0, lost, gossip, issues, timeout };
+    let own = LocalHello {
+        credentials: &credentials,
+        incarnation: 7,
+        dial: 0,
+        lost,
+        is_node: true,
+        issues,
+        timeout,
+    };
     let hello = |dial, refused: &str| {
         framed::encode(kind::HELLO, &hello::hello(LocalHello { dial, ..own }, refused.to_owned()))
     };

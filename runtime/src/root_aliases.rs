@@ -27,8 +27,7 @@ pub use crate::{
         UnreachableInfo, UnsavedEntities, Waiting, Waterfall, WaterfallRow, deadlocks, rates,
     },
     directory::{
-        Change, Directory, GossipProtocol, NodeRecord, NodeState, SeedError, SeedSource, ServiceRecord,
-        Snapshot, Watch,
+        Change, Directory, NodeRecord, NodeState, SeedError, SeedSource, ServiceRecord, Snapshot, Watch,
     },
     identity::{
         Authority, CertificateRefused, Credentials, DataDirError, IdentityError, Invitation, InvitationError,

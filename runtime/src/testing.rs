@@ -57,12 +57,11 @@
 //!
 //! # A seed replays exactly
 //!
-//! Keys, links, endpoint selection and backoff delays all derive from the seed, and gossip uses the [pulse
-//! protocol](crate::GossipProtocol::Pulse), which needs no random numbers. A failing seed therefore fails
-//! again at the same moment. [`each_seed`] prints the seed with the last events and the command that runs
-//! only this seed. [`Log`] has all events with their virtual times, and a fingerprint to compare. Your own
-//! code must not use other random numbers either: see [`simulate`]. [`MeshBuilder::chitchat`] runs the same
-//! test with the default gossip protocol, which replays as long as all records fit into one message of 64 KB.
+//! Keys, links, endpoint selection and backoff delays all derive from the seed. A failing seed therefore fails
+//! again at the same moment, as long as the records of all nodes fit into one gossip message of 64 KB.
+//! [`each_seed`] prints the seed with the last events and the command that runs only this seed. [`Log`] has
+//! all events with their virtual times, and a fingerprint to compare. Your own code must not use other random
+//! numbers either: see [`simulate`].
 //!
 //! # Fault injection
 //!

@@ -184,29 +184,27 @@ async fn a_thousand_stalled_streams_use_bounded_memory_and_do_not_slow_a_high_la
 
 #[tokio::test(start_paused = true)]
 async fn a_node_that_saturates_its_link_stays_alive_and_its_gossip_arrives() {
-    for builder in [two_nodes(Config::local()), two_nodes(Config::local()).chitchat()] {
-        let mesh = builder.build().await;
-        let client: FilesClient = mesh.client(1);
-        mesh.network().set_bandwidth("node-0", "node-1", NonZeroU64::new(100_000));
-        let streams = try_join_all((0..16).map(|_| client.download(4))).await.unwrap();
-        let reading: Vec<_> = streams.into_iter().map(|stream| spawn(count(stream))).collect();
-        let is_offered = || !mesh.node(1).directory().snapshot().endpoints("tests.Files").is_empty();
-        for _ in 0..40 {
-            // Over this link, sending one piece of each of the 16 streams takes 200 ms in total. The first
-            // call needs two round trips, so the timeout allows 500 ms.
-            timeout(millis(500), client.sent()).await.expect("the streams do not delay a call").unwrap();
-            assert!(is_offered());
-            sleep(millis(100)).await;
-        }
-        tokio::join!(mesh.stop(0), async {
-            sleep(millis(100)).await;
-            assert!(!is_offered(), "the streams delayed the announcement of the drain");
-            mesh.network().set_bandwidth("node-0", "node-1", None);
-        });
-        assert_eq!(try_join_all(reading).await.unwrap(), [4; 16]);
-        drop(client);
-        mesh.shutdown().await;
+    let mesh = two_nodes(Config::local()).build().await;
+    let client: FilesClient = mesh.client(1);
+    mesh.network().set_bandwidth("node-0", "node-1", NonZeroU64::new(100_000));
+    let streams = try_join_all((0..16).map(|_| client.download(4))).await.unwrap();
+    let reading: Vec<_> = streams.into_iter().map(|stream| spawn(count(stream))).collect();
+    let is_offered = || !mesh.node(1).directory().snapshot().endpoints("tests.Files").is_empty();
+    for _ in 0..40 {
+        // Over this link, sending one piece of each of the 16 streams takes 200 ms in total. The first
+        // call needs two round trips, so the timeout allows 500 ms.
+        timeout(millis(500), client.sent()).await.expect("the streams do not delay a call").unwrap();
+        assert!(is_offered());
+        sleep(millis(100)).await;
     }
+    tokio::join!(mesh.stop(0), async {
+        sleep(millis(100)).await;
+        assert!(!is_offered(), "the streams delayed the announcement of the drain");
+        mesh.network().set_bandwidth("node-0", "node-1", None);
+    });
+    assert_eq!(try_join_all(reading).await.unwrap(), [4; 16]);
+    drop(client);
+    mesh.shutdown().await;
 }
 
 on_both_runtimes!(

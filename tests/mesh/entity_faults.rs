@@ -36,11 +36,10 @@ async fn run_with_faults(
 ) -> Vec<BTreeSet<u64>> {
     let served = store.clone();
     // `furnish` configures each node whenever that node starts or restarts.
-    let mesh =
-        Mesh::builder().nodes(4).seed_and_gossip(seed).furnish(move |site, node| match site.number() {
-            0 => node,
-            _ => node.serve(accounts::server(&served).idle_timeout(secs(2))),
-        });
+    let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {
+        0 => node,
+        _ => node.serve(accounts::server(&served).idle_timeout(secs(2))),
+    });
     let mesh = mesh.build().await;
     watch::endpoints(&mesh.node(0), "tests.Account", 3).await;
     let mut random = StdRng::seed_from_u64(seed);

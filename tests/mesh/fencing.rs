@@ -96,22 +96,20 @@ fn the_page_shows_the_code_that_is_tested() {
 
 #[tokio::test(start_paused = true)]
 async fn calls_queued_on_a_paused_node_see_writes_made_during_the_pause() {
-    for builder in [Mesh::builder(), Mesh::builder().chitchat()] {
-        let (mesh, _) = start_mesh(builder).await;
-        let (owner_node, ada) = (owner(&mesh, "ada").await, cart(&mesh, 3, "ada"));
-        ada.add("pear").await.unwrap();
-        mesh.pause(owner_node);
-        sleep(secs(8)).await;
-        ada.add("fig").await.unwrap();
-        let waiting = spawn(cart(&mesh, owner_node, "ada").items());
-        sleep(millis(10)).await;
-        mesh.resume(owner_node);
-        assert_eq!(waiting.await.unwrap().unwrap(), ["pear", "fig"]);
-        for _ in 0..500 {
-            assert_eq!(ada.items().await.unwrap(), ["pear", "fig"]);
-        }
-        mesh.shutdown().await;
+    let (mesh, _) = start_mesh(Mesh::builder()).await;
+    let (owner_node, ada) = (owner(&mesh, "ada").await, cart(&mesh, 3, "ada"));
+    ada.add("pear").await.unwrap();
+    mesh.pause(owner_node);
+    sleep(secs(8)).await;
+    ada.add("fig").await.unwrap();
+    let waiting = spawn(cart(&mesh, owner_node, "ada").items());
+    sleep(millis(10)).await;
+    mesh.resume(owner_node);
+    assert_eq!(waiting.await.unwrap().unwrap(), ["pear", "fig"]);
+    for _ in 0..500 {
+        assert_eq!(ada.items().await.unwrap(), ["pear", "fig"]);
     }
+    mesh.shutdown().await;
 }
 
 /// The shorter partitions heal after the peers have declared the owner dead, but before the owner has
@@ -191,19 +189,17 @@ async fn a_failed_or_hung_load_does_not_block_its_key() {
 
 #[tokio::test(start_paused = true)]
 async fn a_partial_partition_blocks_no_key() {
-    for builder in [Mesh::builder(), Mesh::builder().chitchat()] {
-        let (mesh, _) = start_mesh(builder).await;
-        // After the last cut, the instances can reach each other only through the caller.
-        for (one, other) in [(0, 1), (0, 2), (1, 2)] {
-            mesh.cut(one, other);
-            sleep(secs(10)).await;
-            for key in 0..30 {
-                cart(&mesh, 3, &format!("{one}-{other}-{key}")).add("pear").timeout(secs(2)).await.unwrap();
-            }
+    let (mesh, _) = start_mesh(Mesh::builder()).await;
+    // After the last cut, the instances can reach each other only through the caller.
+    for (one, other) in [(0, 1), (0, 2), (1, 2)] {
+        mesh.cut(one, other);
+        sleep(secs(10)).await;
+        for key in 0..30 {
+            cart(&mesh, 3, &format!("{one}-{other}-{key}")).add("pear").timeout(secs(2)).await.unwrap();
         }
-        mesh.mend().await;
-        mesh.shutdown().await;
     }
+    mesh.mend().await;
+    mesh.shutdown().await;
 }
 
 /// Adds items through node number `node` for the duration `time`. Returns the key and the item of each
@@ -226,7 +222,7 @@ async fn add_items(mesh: &Mesh, node: usize, time: Duration) -> Vec<(String, Str
 #[test]
 fn random_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
     each_seed(seeds(size::cases(0..6), std::env::var("QMESH_SEED").ok()), async |seed| {
-        let (mesh, database) = start_mesh(Mesh::builder().seed_and_gossip(seed)).await;
+        let (mesh, database) = start_mesh(Mesh::builder().seed(seed)).await;
         let (mut plan, mut rng) = (FaultPlan::draw(seed, 4, 10, secs(20)), StdRng::seed_from_u64(seed));
         let pause: [fn(usize) -> Fault; 2] = [Fault::Pause, Fault::Resume];
         let kinds = [pause, [Fault::Isolate, Fault::Rejoin]];

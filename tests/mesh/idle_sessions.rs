@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use qmesh::{Address, Config, GossipProtocol, Node, SeedSource, ServiceClient as _};
+use qmesh::{Address, Config, Node, SeedSource, ServiceClient as _};
 use qmesh_tests::{TestMesh, millis, secs, spawn, watch, work};
 use tokio::time::{Instant, sleep};
 
@@ -22,19 +22,13 @@ async fn mesh(config: Config) -> Vec<Node> {
     nodes
 }
 
-fn pulse_config() -> Config {
-    let mut config = Config::default();
-    config.gossip.protocol = GossipProtocol::Pulse;
-    config
-}
-
 fn sessions(node: &Node) -> usize {
     node.traffic().sessions.len()
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_idle_mesh_keeps_few_sessions_and_complete_directories() {
-    let nodes = mesh(pulse_config()).await;
+    let nodes = mesh(Config::default()).await;
     sleep(secs(90)).await;
     for node in &nodes {
         assert!((2..=6).contains(&sessions(node)), "{} has {} sessions", node.name(), sessions(node));
@@ -56,7 +50,7 @@ async fn an_idle_mesh_keeps_few_sessions_and_complete_directories() {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn slow_no_call_fails_while_idle_sessions_close() {
-    let nodes = mesh(pulse_config()).await;
+    let nodes = mesh(Config::default()).await;
     let client: work::WorkClient = nodes[0].client();
     // This call outlasts the idle timeout, on an otherwise unused session.
     let long = client.at(nodes[11].name()).pause(45_000).timeout(secs(60));
@@ -90,9 +84,9 @@ async fn a_departure_promptly_reaches_nodes_without_a_session() {
 async fn slow_a_session_stays_if_the_peer_cannot_be_dialled() {
     let (mesh, mut nodes) = (TestMesh::new(), Vec::new());
     for number in 0..NODES {
-        nodes.push(mesh.node(&format!("node-{number}")).config(pulse_config()).start().await.unwrap());
+        nodes.push(mesh.node(&format!("node-{number}")).start().await.unwrap());
     }
-    let hidden = mesh.node("hidden").config(pulse_config()).advertise(Address::memory("nowhere"));
+    let hidden = mesh.node("hidden").advertise(Address::memory("nowhere"));
     let hidden = hidden.serve(work::server()).start().await.unwrap();
     sleep(secs(120)).await;
     let age = watch::session_age(&nodes[0], "hidden");
@@ -107,10 +101,10 @@ async fn a_node_with_many_seeds_dials_few_of_them() {
     // The seeds do not know each other, so the new node can discover one only by dialling it.
     for number in 0..NODES {
         let name = format!("seed-{number}");
-        nodes.push(mesh.node(&name).config(pulse_config()).start().await.unwrap());
+        nodes.push(mesh.node(&name).start().await.unwrap());
     }
     let seeds = nodes.iter().map(|node| Address::memory(node.name())).collect();
-    let joining_node = mesh.node("newcomer").config(pulse_config()).seeds(SeedSource::Addresses(seeds));
+    let joining_node = mesh.node("newcomer").seeds(SeedSource::Addresses(seeds));
     let joining_node = joining_node.start().await.unwrap();
     watch::within(secs(5), "the new node has sessions", || sessions(&joining_node) >= 2).await;
     sleep(millis(250)).await;

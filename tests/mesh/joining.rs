@@ -8,8 +8,8 @@ use std::{
 };
 
 use qmesh::{
-    Authority, Config, GossipProtocol, Identity, IssueOptions, Issuer, JoinError, MeshEvent, Node,
-    NodeBuilder, Role, testing::Link,
+    Authority, Config, Identity, IssueOptions, Issuer, JoinError, MeshEvent, Node, NodeBuilder, Role,
+    testing::Link,
 };
 use qmesh_test_support::files::move_file;
 use qmesh_tests::{TestMesh, millis, secs, watch};
@@ -19,7 +19,6 @@ use tokio::time::timeout;
 /// A node with infrequent, cheap gossip, for tests that last hours of virtual time.
 fn quiet_node(mesh: &TestMesh, name: &str) -> NodeBuilder {
     let mut config = Config::default();
-    config.gossip.protocol = GossipProtocol::Pulse;
     config.gossip.interval = Duration::from_secs(2);
     mesh.node(name).config(config)
 }

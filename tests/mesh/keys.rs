@@ -134,14 +134,13 @@ fn a_new_instance_serves_a_key_only_after_its_calls_at_the_old_instance_finish()
     each_seed(seeds(size::cases(0..2), std::env::var("QMESH_SEED").ok()), async |seed| {
         let desk_service = DeskService::default();
         let served = desk_service.clone();
-        let mesh =
-            Mesh::builder().nodes(4).seed_and_gossip(seed).furnish(move |site, node| match site.number() {
-                0 => node,
-                _ => {
-                    let desk_service = served.clone();
-                    node.serve(DeskServer::new(move || desk_service.clone()))
-                }
-            });
+        let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {
+            0 => node,
+            _ => {
+                let desk_service = served.clone();
+                node.serve(DeskServer::new(move || desk_service.clone()))
+            }
+        });
         let mesh = mesh.build().await;
         let client = mesh.client::<DeskClient>(0);
         let load: Vec<_> = (0..30_u64)

@@ -28,7 +28,7 @@ async fn start_in(mesh: &TestMesh, name: &str, data: &Path) -> Node {
 #[test]
 fn a_partition_of_any_length_heals() {
     each_seed(seeds(0..2, None), async |seed| {
-        let builder = Mesh::builder().nodes(7).seed_and_gossip(seed);
+        let builder = Mesh::builder().nodes(7).seed(seed);
         let mesh = without_seeds(builder).await;
         // Gossip forgets a dead node after five minutes.
         for length in size::cases([20, 330]) {
@@ -45,7 +45,7 @@ fn a_partition_of_any_length_heals() {
 #[test]
 fn restarted_nodes_find_each_other() {
     each_seed(seeds(0..4, None), async |seed| {
-        let mesh = without_seeds(Mesh::builder().nodes(6).seed_and_gossip(seed)).await;
+        let mesh = without_seeds(Mesh::builder().nodes(6).seed(seed)).await;
         mesh.crash(5);
         sleep(secs(60)).await;
         mesh.restart(5).await;

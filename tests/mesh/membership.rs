@@ -1,7 +1,7 @@
 //! Many nodes find each other, and notice when some of them are gone.
 
 use futures_util::future::join_all;
-use qmesh::{Config, GossipProtocol, Node};
+use qmesh::{Config, Node};
 use qmesh_tests::{
     TestMesh, millis, secs,
     stranger::{Stranger, frame, hello, kind, read_frame},
@@ -125,36 +125,35 @@ async fn the_later_of_two_dials_wins_regardless_of_the_order_of_their_hellos() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_with_different_gossip_protocols_do_not_join() {
+async fn a_node_that_gossips_by_pulses_is_told_the_upgrade_step() {
     let mesh = TestMesh::new();
-    let first = mesh.node("node-0").serve(work::server()).start().await.unwrap();
-    let mut config = Config::default();
-    config.gossip.protocol = GossipProtocol::Pulse;
-    let other = mesh.node("other").config(config).serve(work::server()).start().await.unwrap();
-    sleep(secs(10)).await;
-    for node in [&first, &other] {
-        assert_eq!(node.directory().snapshot().nodes().count(), 1, "{} sees itself alone", node.name());
-    }
-    TestMesh::shut_down([first, other]).await;
+    let node = mesh.node("node-0").start().await.unwrap();
+    let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
+    let features =
+        ["gossip/pulse", "questions", "keys/1", "keys/asks", "rest", "relayed", "proofs", "search"];
+    let with_pulses = frame(kind::HELLO, &qmesh_tests::stranger::hello_with(1, "tests", &features));
+    let (_session, mut control) = stranger.dial_and_send(with_pulses).await.unwrap();
+    let (_kind, response) = read_frame(&mut control).await.unwrap().unwrap();
+    let response = String::from_utf8_lossy(&response);
+    assert!(response.contains("`--gossip chitchat` while they still run 0.1.4"), "{response}");
+    node.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_suspended_node_declares_no_peer_dead() {
-    for protocol in [GossipProtocol::Chitchat, GossipProtocol::Pulse] {
-        let (mesh, mut config, mut nodes) = (TestMesh::new(), Config::default(), Vec::new());
-        config.gossip.protocol = protocol;
-        for number in 0..4 {
-            nodes.push(mesh.node(&format!("node-{number}")).config(config.clone()).start().await.unwrap());
-        }
-        sleep(secs(10)).await;
-        watch::converged(&nodes, secs(1)).await;
-        let mut events = nodes[0].events();
-        // The clock jumps, as for a host that was suspended.
-        advance(secs(10)).await;
-        sleep(secs(10)).await;
-        TestMesh::shut_down(nodes).await;
-        while let Some(happened) = events.next().await {
-            assert_ne!(happened.event.kind(), "died", "{protocol:?}: {}", happened.event);
-        }
+    let mesh = TestMesh::new();
+    let mut nodes = Vec::new();
+    for number in 0..4 {
+        nodes.push(mesh.node(&format!("node-{number}")).start().await.unwrap());
+    }
+    sleep(secs(10)).await;
+    watch::converged(&nodes, secs(1)).await;
+    let mut events = nodes[0].events();
+    // The clock jumps, as for a host that was suspended.
+    advance(secs(10)).await;
+    sleep(secs(10)).await;
+    TestMesh::shut_down(nodes).await;
+    while let Some(happened) = events.next().await {
+        assert_ne!(happened.event.kind(), "died", "{}", happened.event);
     }
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 /// Two callers and a node with the service. Cutting the link between two nodes blocks only their first path.
 fn mesh(seed: u64) -> MeshBuilder {
     // `furnish` configures each node whenever that node starts or restarts.
-    Mesh::builder().nodes(3).seed_and_gossip(seed).furnish(|site, node| {
+    Mesh::builder().nodes(3).seed(seed).furnish(|site, node| {
         let node = node.listen(Address::memory(format!("{}+tcp", site.name())));
         if site.number() == 2 { node.serve(work::server()) } else { node }
     })

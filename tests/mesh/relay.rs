@@ -40,7 +40,7 @@ async fn wait_for_path(node: &Node, wanted: &str, limit_secs: u64) {
 #[test]
 fn a_session_moves_to_a_relay_and_back_without_a_failed_call() {
     each_seed(seeds(0..4, None), async |seed| {
-        let mesh = with_relays(&[2], 8).seed_and_gossip(seed).build().await;
+        let mesh = with_relays(&[2], 8).seed(seed).build().await;
         let (caller, client) = (mesh.node(0), mesh.client::<WorkClient>(0));
         wait_for_path(&caller, "memory", 3).await;
         mesh.cut(0, 1);
@@ -70,7 +70,7 @@ fn a_session_moves_to_a_relay_and_back_without_a_failed_call() {
 #[test]
 fn a_second_relay_takes_over_but_ordinary_nodes_never_relay() {
     each_seed(seeds(0..4, None), async |seed| {
-        let mesh = with_relays(&[2, 3], 8).nodes(5).seed_and_gossip(seed).build().await;
+        let mesh = with_relays(&[2, 3], 8).nodes(5).seed(seed).build().await;
         mesh.cut(0, 1);
         for _ in 0..2 {
             sleep(secs(4)).await;
@@ -87,7 +87,7 @@ fn a_second_relay_takes_over_but_ordinary_nodes_never_relay() {
 #[test]
 fn a_full_relay_refuses_until_a_session_has_ended() {
     each_seed(seeds(0..2, None), async |seed| {
-        let mesh = with_relays(&[2], 1).nodes(4).seed_and_gossip(seed).build().await;
+        let mesh = with_relays(&[2], 1).nodes(4).seed(seed).build().await;
         mesh.cut(0, 1);
         wait_for_path(&mesh.node(0), "relay", 10).await;
         let (mut at_relay, mut at_caller) = (mesh.node(2).events(), mesh.node(3).events());
@@ -105,7 +105,7 @@ fn a_full_relay_refuses_until_a_session_has_ended() {
 #[ignore = "slow"]
 fn slow_in_a_large_mesh_every_node_finds_the_relay_and_unused_sessions_end() {
     each_seed(seeds(0..1, None), async |seed| {
-        let mesh = with_relays(&[19], 64).nodes(20).seed_and_gossip(seed).build().await;
+        let mesh = with_relays(&[19], 64).nodes(20).seed(seed).build().await;
         sleep(secs(70)).await;
         (2..19).for_each(|caller| mesh.cut(caller, 1));
         sleep(secs(5)).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use qmesh::{Address, Authority, Config, GossipProtocol, Identity, MeshEvent, Node, Receiver, Role};
+use qmesh::{Address, Authority, Identity, MeshEvent, Node, Receiver, Role};
 use qmesh_tests::{
     TestMesh, millis, secs,
     stranger::{self, Stranger},
@@ -62,21 +62,10 @@ fn revocation_events(node: &Node) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn a_revoked_node_is_excluded_within_seconds_and_rejoins_with_a_new_certificate() {
-    for protocol in [GossipProtocol::Chitchat, GossipProtocol::Pulse] {
-        revoke_and_rejoin(protocol).await;
-    }
-}
-
-async fn revoke_and_rejoin(protocol: GossipProtocol) {
     let mesh = TestMesh::new();
-    let node = |name: &str| {
-        let mut config = Config::default();
-        config.gossip.protocol = protocol;
-        mesh.node(name).config(config)
-    };
-    let first = node("node-0").start().await.unwrap();
-    let second = node("node-1").start().await.unwrap();
-    let thief = node("thief").serve(server()).start().await.unwrap();
+    let first = mesh.node("node-0").start().await.unwrap();
+    let second = mesh.node("node-1").start().await.unwrap();
+    let thief = mesh.node("thief").serve(server()).start().await.unwrap();
     wait_for_members(&[&first, &second, &thief], &["node-0", "node-1", "thief"], secs(10)).await;
     let ticks = second.client::<TickerClient>().ticks().await.unwrap();
 
@@ -91,7 +80,7 @@ async fn revoke_and_rejoin(protocol: GossipProtocol) {
     let issued = mesh.authority.issue("thief", Role::Node).unwrap();
     let key = issued.key().to_pem();
     let identity = Identity::pem(issued.certificate_pem(), &key, issued.authority_pem()).unwrap();
-    let renewed = TestMesh::start_once_free(|| node("thief").identity(identity.clone())).await;
+    let renewed = TestMesh::start_once_free(|| mesh.node("thief").identity(identity.clone())).await;
     wait_for_members(&[&first, &second, &renewed], &["node-0", "node-1", "thief"], secs(10)).await;
     TestMesh::shut_down([first, second, renewed]).await;
 }
@@ -182,8 +171,8 @@ async fn revocations_by_two_copies_of_the_ca_apply_to_the_whole_mesh() {
     let [office, safe] = two_copies(dir.path());
     let identity = Identity::issued_by(&office);
     let node = |name: &str| mesh.node(name).identity(identity.clone());
-    let first = node("node-0").start().await.unwrap();
-    let second = node("node-1").start().await.unwrap();
+    let first = mesh.node("node-0").start().await.unwrap();
+    let second = mesh.node("node-1").start().await.unwrap();
     let thieves = [node("attic").start().await.unwrap(), node("cellar").start().await.unwrap()];
     wait_for_members(&[&first, &second], &["attic", "cellar", "node-0", "node-1"], secs(10)).await;
     // Neither copy of the CA has the revocation list of the other copy, and the newer list arrives first.

@@ -16,32 +16,30 @@ fn mesh(seed: u64) -> MeshBuilder {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mesh_heals_after_a_crash_and_a_ten_minute_partition_with_either_gossip_protocol() {
-    for builder in [mesh(1), mesh(1).chitchat()] {
-        let mesh = builder.build().await;
-        let client = mesh.client::<work::WorkClient>(0);
-        client.whoami().await.unwrap();
+async fn a_mesh_heals_after_a_crash_and_a_ten_minute_partition() {
+    let mesh = mesh(1).build().await;
+    let client = mesh.client::<work::WorkClient>(0);
+    client.whoami().await.unwrap();
 
-        mesh.crash(2);
-        assert!(mesh.running(2).is_none() && mesh.named("node-2").is_none());
-        // `agree` waits for membership to converge.
-        mesh.agree(secs(5)).await;
-        mesh.restart(2).await;
-        mesh.agree(secs(5)).await;
+    mesh.crash(2);
+    assert!(mesh.running(2).is_none() && mesh.named("node-2").is_none());
+    // `agree` waits for membership to converge.
+    mesh.agree(secs(5)).await;
+    mesh.restart(2).await;
+    mesh.agree(secs(5)).await;
 
-        for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
-            mesh.cut(one, other);
-        }
-        tokio::time::sleep(Duration::from_mins(size::of(1, 10))).await;
-        assert_eq!(mesh.node(0).directory().snapshot().nodes().len(), 2);
-        assert_eq!(mesh.node(3).directory().snapshot().nodes().len(), 2);
-        mesh.heal();
-        mesh.agree(secs(20)).await;
-        client.whoami().timeout(secs(2)).await.unwrap();
-        mesh.stop(1).await;
-        mesh.agree(secs(2)).await;
-        mesh.shutdown().await;
+    for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
+        mesh.cut(one, other);
     }
+    tokio::time::sleep(Duration::from_mins(size::of(1, 10))).await;
+    assert_eq!(mesh.node(0).directory().snapshot().nodes().len(), 2);
+    assert_eq!(mesh.node(3).directory().snapshot().nodes().len(), 2);
+    mesh.heal();
+    mesh.agree(secs(20)).await;
+    client.whoami().timeout(secs(2)).await.unwrap();
+    mesh.stop(1).await;
+    mesh.agree(secs(2)).await;
+    mesh.shutdown().await;
 }
 
 /// A node may dial another node twice at once: by the address of a seed, and by the address in its
@@ -70,11 +68,10 @@ fn nodes_that_start_together_keep_the_same_sessions() {
 }
 
 #[test]
-fn a_seed_replays_exactly_with_either_gossip_protocol() {
+fn a_seed_replays_exactly() {
     expect_panics();
-    let run = |seed| swarm::run(seed, seed % 2 == 1);
     for seed in size::cases(100..104) {
-        let ((one, first), (other, second)) = (run(seed), run(seed));
+        let ((one, first), (other, second)) = (swarm::run(seed), swarm::run(seed));
         assert_eq!(one.violations, Vec::<String>::new(), "seed {seed}");
         let (first, second) = (first.entries(), second.entries());
         for (at, (one, other)) in first.iter().zip(&second).enumerate() {
@@ -100,7 +97,7 @@ fn events_around(entries: &[LogEntry], at: usize) -> String {
 #[test]
 #[ignore = "slow"]
 fn slow_different_seeds_give_different_runs() {
-    let [one, other] = [100, 101].map(|seed| swarm::run(seed, false).0);
+    let [one, other] = [100, 101].map(|seed| swarm::run(seed).0);
     assert_ne!(one.fingerprint, other.fingerprint);
 }
 
@@ -142,27 +139,25 @@ async fn leaks_are_reported_at_shutdown() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_rejoins_after_its_wall_clock_jumps_back() {
-    for builder in [mesh(3), mesh(3).chitchat()] {
-        let mesh = builder.build().await;
-        mesh.inject(Fault::ClockJump(1, -3_600_000)).await;
-        mesh.restart(1).await;
-        mesh.agree(secs(20)).await;
-        mesh.client::<work::WorkClient>(1).whoami().timeout(secs(5)).await.unwrap();
-        mesh.shutdown().await;
-    }
+    let mesh = mesh(3).build().await;
+    mesh.inject(Fault::ClockJump(1, -3_600_000)).await;
+    mesh.restart(1).await;
+    mesh.agree(secs(20)).await;
+    mesh.client::<work::WorkClient>(1).whoami().timeout(secs(5)).await.unwrap();
+    mesh.shutdown().await;
 }
 
 /// In these seeds, two instances fail at once, and calls are too rare to make either one a suspect.
 #[test]
 fn a_hedge_avoids_the_second_failing_instance() {
     for seed in size::cases([1_090_532_353, 1_090_532_692]) {
-        assert_eq!(swarm::run(seed, false).0.violations, [""; 0], "seed {seed}");
+        assert_eq!(swarm::run(seed).0.violations, [""; 0], "seed {seed}");
     }
 }
 
 size::also_in_full!(
     a_hedge_avoids_the_second_failing_instance,
-    a_seed_replays_exactly_with_either_gossip_protocol,
-    a_mesh_heals_after_a_crash_and_a_ten_minute_partition_with_either_gossip_protocol,
+    a_seed_replays_exactly,
+    a_mesh_heals_after_a_crash_and_a_ten_minute_partition,
     nodes_that_start_together_keep_the_same_sessions
 );

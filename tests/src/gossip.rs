@@ -12,7 +12,7 @@ mod traffic;
 use std::{fmt, time::Duration};
 
 use anyhow::Context as _;
-use qmesh_discovery::{Config, Protocol};
+use qmesh_discovery::Config;
 use serde::{Deserialize, Serialize};
 use tokio::{runtime::Builder, time::sleep};
 
@@ -44,9 +44,6 @@ pub enum Preset {
 /// The parameters of a mesh to measure.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Shape {
-    /// The gossip protocol.
-    #[serde(with = "named")]
-    pub protocol: Protocol,
     /// The gossip settings.
     pub preset: Preset,
     /// The number of nodes.
@@ -89,8 +86,7 @@ pub fn measure(shape: Shape) -> anyhow::Result<Figures> {
 }
 
 async fn run_measurement(shape: Shape) -> anyhow::Result<Figures> {
-    let mut config = shape.preset.config();
-    config.protocol = shape.protocol;
+    let config = shape.preset.config();
     let interval = config.interval;
     let mut mesh = GossipMesh::start(config, shape.nodes).await?;
     sleep(interval * SETTLING_ROUNDS).await;
@@ -151,39 +147,12 @@ impl Preset {
     }
 }
 
-/// The gossip protocols with their names on the command line.
-pub const PROTOCOLS: [(Protocol, &str); 2] = [(Protocol::Chitchat, "chitchat"), (Protocol::Pulse, "pulse")];
-
-fn protocol_name(protocol: Protocol) -> &'static str {
-    PROTOCOLS.into_iter().find(|(known, _)| *known == protocol).map_or("unknown", |(_, name)| name)
-}
-
-/// Serialises a gossip protocol as its name.
-mod named {
-    use serde::{Deserialize as _, Deserializer, Serializer, de::Error as _};
-
-    use super::{PROTOCOLS, Protocol, protocol_name};
-
-    pub(super) fn serialize<S: Serializer>(protocol: &Protocol, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(protocol_name(*protocol))
-    }
-
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Protocol, D::Error> {
-        let name = String::deserialize(deserializer)?;
-        let known = PROTOCOLS.into_iter().find(|(_, known)| *known == name);
-        known
-            .map(|(protocol, _)| protocol)
-            .ok_or_else(|| D::Error::custom(format!("unknown protocol: {name}")))
-    }
-}
-
 impl Shape {
     /// A key that sorts meshes as the table shows them.
     #[must_use]
-    pub fn rank(self) -> (usize, usize, usize) {
-        let protocol = PROTOCOLS.iter().position(|(protocol, _)| *protocol == self.protocol);
+    pub fn rank(self) -> (usize, usize) {
         let preset = Preset::ALL.iter().position(|preset| *preset == self.preset);
-        (protocol.unwrap_or(usize::MAX), preset.unwrap_or(usize::MAX), self.nodes)
+        (preset.unwrap_or(usize::MAX), self.nodes)
     }
 }
 
@@ -191,7 +160,7 @@ impl Shape {
 
 impl fmt::Display for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { protocol, preset, nodes } = self;
-        write!(f, "{nodes} nodes, {}, {}", protocol_name(*protocol), preset.name())
+        let Self { preset, nodes } = self;
+        write!(f, "{nodes} nodes, {}", preset.name())
     }
 }

@@ -77,14 +77,14 @@ const REAL_TIME_LOAD_MAX: Duration = Duration::from_secs(4);
 /// A run that takes longer than this is considered hung.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 
-/// Runs one seed, and returns its log too. Gossip uses chitchat if `chitchat` is set.
+/// Runs one seed, and returns its log too.
 ///
 /// # Panics
 /// If the nodes do not discover each other, at the start or after all faults were repaired.
 #[must_use]
-pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
+pub fn run(seed: u64) -> (Run, Log) {
     let (run, log) = simulate(async move {
-        let result = timeout(HANG_TIMEOUT, Box::pin(run_all_meshes(seed, chitchat))).await;
+        let result = timeout(HANG_TIMEOUT, Box::pin(run_all_meshes(seed))).await;
         result.unwrap_or_else(|_| panic!("the run hung for an hour of virtual time"))
     });
     (Run { fingerprint: log.fingerprint(), ..run }, log)
@@ -95,10 +95,8 @@ pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
 /// # Panics
 /// See [`run`].
 #[must_use]
-pub fn run_operator(seed: u64, chitchat: bool) -> (Run, Log) {
-    let builder = with_gossip(Mesh::builder(), chitchat);
-    let (result, log) =
-        simulate(async { timeout(HANG_TIMEOUT, Box::pin(operator::run(seed, builder))).await });
+pub fn run_operator(seed: u64) -> (Run, Log) {
+    let (result, log) = simulate(async { timeout(HANG_TIMEOUT, Box::pin(operator::run(seed))).await });
     let operator::OperatorResult { actions, virtual_seconds, violations } =
         result.unwrap_or_else(|_| panic!("the run hung for an hour of virtual time"));
     (Run { seed, faults: actions, virtual_seconds, violations, ..Run::default() }, log)
@@ -110,7 +108,7 @@ pub fn run_operator(seed: u64, chitchat: bool) -> (Run, Log) {
 /// # Panics
 /// See [`run`].
 #[must_use]
-pub fn run_over(seed: u64, path: &'static str, chitchat: bool) -> Run {
+pub fn run_over(seed: u64, path: &'static str) -> Run {
     let folder = tempfile::tempdir().expect("the socket directory is created");
     let (sockets, starts) = (folder.path().to_owned(), AtomicU64::new(0));
     let listen = move |site: &Site| {
@@ -126,24 +124,19 @@ pub fn run_over(seed: u64, path: &'static str, chitchat: bool) -> Run {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     runtime.expect("the runtime builds").block_on(async {
         let scenario = Scenario::draw(seed).shorten_to(REAL_TIME_LOAD_MAX);
-        run_scenario(scenario, |builder| with_gossip(builder, chitchat).listen(listen)).await
+        run_scenario(scenario, |builder| builder.listen(listen)).await
     })
 }
 
-fn with_gossip(builder: MeshBuilder, chitchat: bool) -> MeshBuilder {
-    if chitchat { builder.chitchat() } else { builder }
-}
-
-async fn run_all_meshes(seed: u64, chitchat: bool) -> Run {
-    let gossip = |builder| with_gossip(builder, chitchat);
-    let mut run = run_scenario(Scenario::draw(seed), gossip).await;
-    let gray = Box::pin(gray::run(seed, gossip(Mesh::builder()))).await;
+async fn run_all_meshes(seed: u64) -> Run {
+    let mut run = run_scenario(Scenario::draw(seed), |in_memory| in_memory).await;
+    let gray = Box::pin(gray::run(seed)).await;
     run.faults += gray.faults;
     run.gray_calls = gray.calls;
     run.virtual_seconds += gray.virtual_seconds;
     run.violations.extend(gray.violations);
     if seed.is_multiple_of(3) {
-        let mailboxes = Box::pin(mailboxes::run(seed, gossip(Mesh::builder()))).await;
+        let mailboxes = Box::pin(mailboxes::run(seed)).await;
         run.faults += mailboxes.faults;
         run.mailbox_checks = mailboxes.checks;
         run.virtual_seconds += mailboxes.virtual_seconds;

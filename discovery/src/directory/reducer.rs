@@ -8,13 +8,26 @@ use std::{
 use qmesh_transport::NodeId;
 
 use super::{Departure, Snapshot, departures::Departures};
-use crate::{NodeRecord, NodeState, membership::Event};
+use crate::{NodeRecord, NodeState};
+
+/// An event that gossip reports to the [directory](crate::Directory).
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// Records that were received and verified. They may be old or repeated.
+    Records(Vec<Arc<NodeRecord>>),
+    /// The complete set of live nodes. It may or may not contain this node.
+    Alive(BTreeSet<NodeId>),
+    /// Nodes that gossip has forgotten.
+    Forgotten(Vec<NodeId>),
+    /// Nodes whose records no longer count, because their certificates were revoked.
+    Revoked(Vec<NodeId>),
+}
 
 /// The newest record of each node, and the set of live nodes.
 ///
 /// A node's records are ordered by generation (which increases each time its gossip starts), then by version,
 /// so the directory never shows two generations of one node. A node is visible if any of its generations is
-/// alive, so a new generation becomes visible with its first record, before its heartbeats arrive.
+/// alive, so a new generation becomes visible with its first record.
 pub(super) struct Reducer {
     /// The id of the local node.
     own: NodeId,

@@ -1,4 +1,4 @@
-//! The failure detector of a mesh that gossips with chitchat. Sans-I/O.
+//! The failure detector. Sans-I/O.
 //!
 //! ```text
 //!   at rest     each node probes its successor on the ring of ids         two small messages per period
@@ -21,11 +21,7 @@
 //!
 //! **Probes carry a hash of the directory.** A difference starts a chitchat exchange, which is why periodic
 //! exchanges can be rare.
-//!
-//! **A mixed mesh** has a live node of a version that neither answers nor forwards roll calls. There,
-//! heartbeats in digests also prove life, and a node must answer only if its heartbeat is overdue.
 
-mod digest_silence;
 mod joins;
 mod members;
 mod prober;
@@ -43,10 +39,8 @@ use qmesh_transport::NodeId;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub(super) use self::members::Registration;
 use self::{
-    digest_silence::TRUSTED_SILENCE_DELAYS, members::Members, prober::Prober, review::Review,
-    roll_call::RollCall, timing::Timing, views::Views,
+    members::Members, prober::Prober, review::Review, roll_call::RollCall, timing::Timing, views::Views,
 };
 use super::liveness::{Liveness, Request};
 use crate::{Config, neighbours};
@@ -121,8 +115,6 @@ pub(super) struct Context<'a> {
     pub(super) now: Instant,
     /// The hash of this node's directory.
     pub(super) view: u64,
-    /// See `Pace::extra_delay`.
-    pub(super) extra_delay: Duration,
     /// Returns whether there is a session with a peer.
     pub(super) reaches: &'a dyn Fn(NodeId) -> bool,
 }
@@ -148,7 +140,7 @@ impl Detector {
             expected: (0, now),
             size: (0, now),
             nodes_max: config.nodes_max,
-            members: Members::new(config, timing, now),
+            members: Members::new(config.nodes_max, timing, now),
             prober: Prober::new(now),
             review: Review::default(),
             views: Views::default(),
@@ -170,10 +162,10 @@ impl Detector {
     }
 
     /// Handles a verified record of another node.
-    pub(super) fn register(&mut self, node: Registration, now: Instant) {
-        self.lists.has_news |= self.members.register(node, now);
-        if self.strangers.remove(&node.id) {
-            self.greet(node.id, now);
+    pub(super) fn register(&mut self, id: NodeId, generation: u64, now: Instant) {
+        self.lists.has_news |= self.members.register(id, generation, now);
+        if self.strangers.remove(&id) {
+            self.greet(id, now);
         }
     }
 
@@ -197,10 +189,10 @@ impl Detector {
     /// Handles a new session.
     pub(super) fn greet(&mut self, peer: NodeId, now: Instant) {
         self.members.suspicions.clear(peer);
-        if self.members.answers_roll_calls(peer) {
+        if self.members.contains(peer) {
             self.lists.peers.insert(peer);
             self.include_in_roll_calls(peer, now);
-        } else if !self.members.contains(peer) {
+        } else {
             self.strangers.insert(peer);
         }
     }
@@ -209,8 +201,7 @@ impl Detector {
     pub(super) fn suspect(&mut self, peer: NodeId, now: Instant) {
         if self.members.is_alive(peer) {
             self.wants_roll_call |= self.members.is_trusted(peer);
-            let ttl = self.suspicion_ttl();
-            self.members.suspicions.suspect(peer, now, ttl);
+            self.members.suspicions.suspect(peer, now, self.timing.stale_report_window);
         }
     }
 
@@ -218,7 +209,7 @@ impl Detector {
     pub(super) fn bury(&mut self, peer: NodeId, now: Instant) {
         if self.members.is_alive(peer) {
             self.wants_roll_call |= self.members.is_trusted(peer);
-            self.members.bury(peer, self.suspicion_ttl(), now);
+            self.members.bury(peer, self.timing.stale_report_window, now);
         }
     }
 
@@ -232,13 +223,10 @@ impl Detector {
         }
     }
 
-    /// Handles a chitchat message, whose digest has higher heartbeats for the nodes in `heartbeats`.
-    pub(super) fn received_digest(&mut self, from: NodeId, heartbeats: &[NodeId], now: Instant) {
+    /// Handles a chitchat message.
+    pub(super) fn received_digest(&mut self, from: NodeId, now: Instant) {
         self.members.suspicions.heard(from);
         self.heard(from, now, now);
-        for id in heartbeats {
-            self.lists.has_news |= self.members.record_heartbeat(*id, now);
-        }
     }
 
     /// Handles a message of another failure detector.
@@ -255,7 +243,7 @@ impl Detector {
         self.heard(from, now, now);
         message.alive.remove(&self.own);
         self.lists.has_news |= self.members.introduce(&message.alive, now);
-        if !self.is_mixed() && message.alive.iter().any(|id| self.members.is_presumed_dead(*id, now)) {
+        if message.alive.iter().any(|id| self.members.is_presumed_dead(*id, now)) {
             // Either the peer has missed a roll call, or a node has returned.
             self.wants_roll_call = true;
             self.include_in_roll_calls(from, now);
@@ -273,20 +261,14 @@ impl Detector {
         self.members.take_change()
     }
 
-    /// Whether a live node runs a version without roll calls.
-    pub(super) const fn is_mixed(&self) -> bool {
-        self.members.is_mixed()
-    }
-
-    /// The time from the record of a live node to the first report that it is alive. `None` if some nodes
-    /// depend on heartbeats for that.
-    pub(super) fn confirmation_time(&self, now: Instant) -> Option<Duration> {
+    /// The time from the record of a live node to the first report that it is alive.
+    pub(super) fn confirmation_time(&self, now: Instant) -> Duration {
         let grace = self.verdicts_suspended_until(now).saturating_duration_since(now);
-        self.members.all_answer_roll_calls().then(|| self.timing.probe_period * 2 + grace)
+        self.timing.probe_period * 2 + grace
     }
 
     /// Whether answers to a roll call are missing.
-    pub(super) fn awaits_answers(&self) -> bool {
+    fn awaits_answers(&self) -> bool {
         !self.members.awaited().is_empty()
     }
 
@@ -297,12 +279,6 @@ impl Detector {
 
     pub(super) const fn wakes_at(&self) -> Instant {
         self.wakes_at
-    }
-
-    /// How long other nodes may keep reporting a node that has stopped.
-    fn suspicion_ttl(&self) -> Duration {
-        let extra_delay = if self.is_mixed() { self.members.extra_delay } else { Duration::ZERO };
-        self.timing.stale_report_window + extra_delay * TRUSTED_SILENCE_DELAYS
     }
 
     fn running(&self, now: Instant) -> Option<&RollCall> {
@@ -392,7 +368,6 @@ impl Detector {
     /// Performs the work that is due.
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Effects {
         let (now, mut effects) = (cx.now, Effects::default());
-        self.members.extra_delay = cx.extra_delay;
         self.follow_size(now);
         self.compensate_for_delay(now);
         self.declare_deaths(now);
@@ -530,7 +505,7 @@ impl Detector {
             // By then, a leaving node has stopped forwarding answers, and new neighbours have connected.
             self.review.request(now, self.timing.probe_timeout);
         }
-        if !self.review.take(now) || self.is_mixed() {
+        if !self.review.take(now) {
             return;
         }
         if self.members.after(self.own).find(|id| self.members.is_alive(*id)) == self.prober.target() {
@@ -551,7 +526,6 @@ impl Detector {
         let causes = [
             self.wants_roll_call.then_some(now),
             (self.members.live_count() > 0).then_some(self.audit_at),
-            self.members.next_overdue_at(now),
             // A grace period may outlast a roll call.
             last.filter(|_| self.awaits_answers()).map(|last| last.ends_at(&self.timing)),
         ];
@@ -570,8 +544,7 @@ impl Detector {
         self.lacking.extend(peers);
         let Some(roll_call) = &mut self.roll_call else { return };
         roll_call.repeat(now);
-        if awaited * 3 >= self.members.live_count() * 2 && self.grace_until <= now && !self.members.is_mixed()
-        {
+        if awaited * 3 >= self.members.live_count() * 2 && self.grace_until <= now {
             // Each node and each repetition picks different nodes.
             let seed =
                 xxh3_64_with_seed(self.own.as_bytes(), (now - roll_call.started_at).subsec_millis().into());
@@ -618,7 +591,7 @@ impl Detector {
             self.views.stop_postponing();
         }
         effects.exchange = self.views.take_repair(spacing, cx.now);
-        self.lists.peers.extend(effects.exchange.filter(|peer| self.members.answers_roll_calls(*peer)));
+        self.lists.peers.extend(effects.exchange.filter(|peer| self.members.contains(*peer)));
     }
 
     fn send_lists(&mut self, cx: &Context<'_>, effects: &mut Effects) {
@@ -642,7 +615,7 @@ impl Detector {
         peers.into_iter().for_each(|peer| effects.messages.entry(peer).or_default().alive.clone_from(&alive));
     }
 
-    /// The connected peers that answer roll calls, in the order of the ring of ids after `id`.
+    /// The connected peers, in the order of the ring of ids after `id`.
     fn peers_after(&self, id: NodeId, cx: &Context<'_>) -> impl Iterator<Item = NodeId> {
         self.members.after(id).filter(|id| (cx.reaches)(*id))
     }

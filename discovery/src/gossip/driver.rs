@@ -4,9 +4,7 @@
 //! chitchat polls its socket whenever it is idle. The driver reads and writes chitchat's state during that
 //! poll, so no other task locks that state, and no additional task is needed.
 
-use std::{
-    collections::HashSet, future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll, time::Duration,
-};
+use std::{collections::HashSet, future::poll_fn, net::SocketAddr, pin::pin, sync::Arc, task::Poll};
 
 use anyhow::Context as _;
 use async_trait::async_trait;
@@ -29,9 +27,10 @@ use super::{
     detector::{Context, Detector, Effects},
     filter::{KEY, SilenceLimits, VerifiedRecord},
     member::{address_of, chitchat_id, node_of},
+    pace,
     wire::{DigestEntry, MemberId, Message},
 };
-use crate::{GossipStopped, Snapshot, config::MESSAGE_BYTES_MAX, membership::Event};
+use crate::{GossipStopped, Snapshot, config::MESSAGE_BYTES_MAX, directory::Event};
 
 /// The minimum number of intervals between two checks for expired nodes, and between two evictions.
 const CLEANING_INTERVALS: u32 = 5;
@@ -117,16 +116,10 @@ impl Driver {
             (self.view, self.view_version) = (view_of(&snapshot), Some(snapshot.version()));
         }
         let (shared, now) = (&*self.shared, Instant::now());
-        let nodes = shared.filter.lock().digest_nodes();
-        let (extra_delay, reaches) = (shared.pace.lock().extra_delay(nodes), |id| shared.carrier.reaches(id));
-        let cx = Context { now, view: self.view, extra_delay, reaches: &reaches };
-        let (Effects { messages, exchange, dials }, wakes_at) = shared.detect(|detector: &mut Detector| {
-            let effects = detector.poll(&cx);
-            if detector.awaits_answers() {
-                shared.pace.lock().record_change(now);
-            }
-            (effects, detector.wakes_at())
-        });
+        let reaches = |id| shared.carrier.reaches(id);
+        let cx = Context { now, view: self.view, reaches: &reaches };
+        let (Effects { messages, exchange, dials }, wakes_at) =
+            shared.detect(|detector: &mut Detector| (detector.poll(&cx), detector.wakes_at()));
         messages.into_iter().for_each(|(to, message)| shared.send(to, message.encode().into()));
         dials.into_iter().for_each(|peer| shared.carrier.dial(peer));
         if let Some(peer) = exchange {
@@ -138,11 +131,7 @@ impl Driver {
     /// Starts an exchange with an arbitrary live node, if one is due. Returns the time of the next one.
     fn exchange_periodically(&mut self) -> Instant {
         let (shared, now) = (&*self.shared, Instant::now());
-        let is_mixed = shared.detector.lock().is_mixed();
-        let nodes = shared.filter.lock().digest_nodes();
-        let pace = shared.pace.lock();
-        let spacing = if is_mixed { pace.mixed_spacing(nodes, now) } else { pace.spacing(nodes) };
-        drop(pace);
+        let spacing = pace::spacing(shared.config.interval, shared.filter.lock().digest_nodes());
         if self.exchanged_at + spacing <= now {
             let snapshot = shared.directory.snapshot();
             let mut peers: Vec<_> =
@@ -186,21 +175,13 @@ impl Driver {
     /// Whether a new node needs capacity, or a dead node or an earlier generation has expired.
     fn needs_eviction(&mut self) -> bool {
         let (now, config) = (Instant::now(), &self.shared.config);
-        let retention = self.retention();
         let mut filter = self.shared.filter.lock();
         if now < self.evict_at || (now < self.clean_at && !filter.needs_eviction()) {
             return false;
         }
         self.clean_at = now + config.interval * CLEANING_INTERVALS;
         filter.mark_alive(self.shared.directory.snapshot().nodes().map(|node| node.id), now);
-        filter.needs_eviction() || filter.has_expired(retention, now)
-    }
-
-    /// How long dead nodes are tracked. Older versions drop them from their digests after half of
-    /// `dead_grace`, and would get their records again in every exchange.
-    fn retention(&self) -> Duration {
-        let dead_grace = self.shared.config.dead_grace;
-        if self.shared.detector.lock().is_mixed() { dead_grace / 2 } else { dead_grace }
+        filter.needs_eviction() || filter.has_expired(config.dead_grace, now)
     }
 
     /// Updates chitchat with the newest records, and with a heartbeat above any that others reported for us.
@@ -241,8 +222,8 @@ impl Driver {
         let config = &self.shared.config;
         self.evict_at = now + config.interval * CLEANING_INTERVALS;
         let silence = config.silence().max(config.silence_min) * 2;
-        let unconfirmed = self.shared.detector.lock().confirmation_time(now).unwrap_or(silence);
-        let limits = SilenceLimits { unconfirmed, silence, retention: self.retention() };
+        let unconfirmed = self.shared.detector.lock().confirmation_time(now);
+        let limits = SilenceLimits { unconfirmed, silence, retention: config.dead_grace };
         // Lock chitchat before evicting from the filter: this future may be dropped while it waits for the
         // lock, and the filter and chitchat must drop the same nodes.
         let mut chitchat = self.chitchat.lock().await;

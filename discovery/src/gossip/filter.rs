@@ -64,8 +64,6 @@ pub(super) struct FilterResult {
     pub(super) rejected: Vec<Rejection>,
     /// The number of nodes in the digest for which no record has been verified.
     pub(super) unproven: u64,
-    /// The other nodes whose heartbeats have increased.
-    pub(super) heartbeats: Vec<NodeId>,
     /// The highest heartbeat that the message reports for our current run.
     pub(super) own_heartbeat: Option<u64>,
 }
@@ -229,10 +227,7 @@ impl Filter {
         let kept = digest
             .into_iter()
             .filter(|entry| match self.check_digest_entry(from, entry, now) {
-                Ok(DigestVerdict::Known { heartbeat_of }) => {
-                    filtered.heartbeats.extend(heartbeat_of);
-                    true
-                }
+                Ok(DigestVerdict::Known) => true,
                 Ok(DigestVerdict::Ourselves) => {
                     filtered.own_heartbeat = filtered.own_heartbeat.max(Some(entry.heartbeat));
                     acked_version = entry.version;
@@ -282,8 +277,8 @@ impl Filter {
             return Ok(DigestVerdict::Ourselves);
         }
         if let Some(run) = self.nodes.get_mut(&id).and_then(|known| known.runs.get_mut(&generation)) {
-            let is_fresh = run.record_heartbeat(entry.heartbeat, id == from, now.instant);
-            return Ok(DigestVerdict::Known { heartbeat_of: is_fresh.then_some(id) });
+            run.record_heartbeat(entry.heartbeat, id == from, now.instant);
+            return Ok(DigestVerdict::Known);
         }
         if self.nodes.get(&id).is_some_and(|known| known.is_superseded(generation)) {
             return Ok(DigestVerdict::Superseded);
@@ -297,7 +292,7 @@ impl Filter {
             return Ok(DigestVerdict::Unproven);
         }
         self.admit(id, generation, now.instant)?.record_heartbeat(entry.heartbeat, true, now.instant);
-        Ok(DigestVerdict::Known { heartbeat_of: Some(id) })
+        Ok(DigestVerdict::Known)
     }
 
     fn filter_delta(
@@ -422,8 +417,8 @@ struct PassedDelta {
 
 /// The classification of a digest entry.
 enum DigestVerdict {
-    /// A run that chitchat may know. `heartbeat_of` is its node, if the heartbeat has increased.
-    Known { heartbeat_of: Option<NodeId> },
+    /// A run that chitchat may know.
+    Known,
     /// The current run of this node.
     Ourselves,
     /// A run that a newer one has replaced.
@@ -492,9 +487,8 @@ impl Run {
         }
     }
 
-    /// Records a reported heartbeat, and returns whether it is a sign of life. The first heartbeat that the node
-    /// reports itself always counts.
-    fn record_heartbeat(&mut self, heartbeat: u64, is_direct: bool, now: Instant) -> bool {
+    /// Records a reported heartbeat. The first one that the node reports itself is always a sign of life.
+    fn record_heartbeat(&mut self, heartbeat: u64, is_direct: bool, now: Instant) {
         let has_grown = heartbeat > self.heartbeat;
         let is_fresh_and_direct = is_direct && (has_grown || self.heard_directly_at.is_none());
         let is_fresh = advance_heartbeat(&mut self.heartbeat, heartbeat) || is_fresh_and_direct;
@@ -504,7 +498,6 @@ impl Run {
         if is_fresh {
             self.heard_at = Some(now);
         }
-        is_fresh
     }
 
     fn last_seen_at(&self) -> Instant {

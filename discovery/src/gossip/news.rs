@@ -50,7 +50,7 @@ pub(super) struct Relay {
 
 impl Relay {
     /// The message for a peer, if any. `group` is the smallest audience that includes the peer. The message
-    /// omits the peer's own record, which version 0.1.0 would reject.
+    /// omits the peer's own record.
     pub(super) fn message_for(&self, peer: NodeId, group: Audience) -> Option<Vec<u8>> {
         let records = self.delta.iter().filter(|(_, audience)| group <= *audience).map(|(node, _)| node);
         let delta: Vec<_> = records.filter(|node| node.member.address != address_of(peer)).cloned().collect();

@@ -157,31 +157,6 @@ pub(crate) fn signer(text: &str, credentials: &Credentials, now: UnixTime) -> Op
     verify(&decode(text).ok()?, credentials, now).ok()
 }
 
-/// Whether a verified record comes from a version that does not accept succession certificates.
-pub(crate) fn predates_succession(text: &str) -> bool {
-    fields_of(text).is_some_and(|record| !record.accepts_succession)
-}
-
-/// Whether a verified record comes from a version that does not sign rendezvous messages.
-pub(crate) fn predates_signed_rendezvous(text: &str) -> bool {
-    fields_of(text).is_some_and(|record| !record.signs_rendezvous)
-}
-
-/// Whether a verified record comes from a version that places keys without the shares of a split.
-pub(crate) fn predates_split_keys(text: &str) -> bool {
-    fields_of(text).is_some_and(|record| !record.splits_keys)
-}
-
-/// Whether a verified record comes from a version that answers probes and roll calls.
-#[cfg(feature = "chitchat")]
-pub(crate) fn answers_roll_calls(text: &str) -> bool {
-    fields_of(text).is_some_and(|record| record.answers_roll_calls)
-}
-
-fn fields_of(text: &str) -> Option<wire::Record> {
-    wire::Record::decode(&decode(text).ok()?.record[..]).ok()
-}
-
 const fn check_size(text: &str, limit: usize) -> Result<(), RecordTooLarge> {
     let bytes = text.len() / 4 * 3;
     if bytes > limit { Err(RecordTooLarge { bytes, limit }) } else { Ok(()) }
@@ -249,8 +224,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
     let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
     for address in &announcement.addresses {
         match address {
-            // Announce a Unix path in `sockets`, together with the socket's id (the field `place`). Older
-            // nodes skip `sockets`.
+            // Announce a Unix path in `sockets`, together with the socket's id (the field `place`).
             Address::Unix(path) => {
                 sockets.extend(socket_id_of(path).map(|place| wire::Socket { path: path.clone(), place }))
             }
@@ -266,6 +240,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
         zone: announcement.zone.clone(),
         services: announcement.services.iter().cloned().map(wire::Service::from).collect(),
         sockets,
+        // 0.1.4 checks these four; remove with 0.1.6.
         accepts_succession: true,
         answers_roll_calls: true,
         signs_rendezvous: true,

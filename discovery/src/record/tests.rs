@@ -62,7 +62,6 @@ fn a_record_matches_the_golden_vectors() {
     let envelope = older.encode_to_vec();
     let wire::Envelope { record, signature, .. } = older;
     let last_fields = written.strip_prefix(&record[..]).unwrap().to_vec();
-    assert!(predates_succession(&BASE64_NOPAD.encode(&envelope)) && !predates_succession(&sealed.text));
     // The states in the order of their numbers: 1 starting, 2 ready, 3 draining, 4 gone.
     let states = [NodeState::Starting, NodeState::Ready, NodeState::Draining, NodeState::Gone];
     let states = states.map(|state| {

@@ -34,7 +34,7 @@ pub(super) struct Record {
     /// Whether the node accepts chains with a succession certificate.
     #[prost(bool, tag = "9")]
     pub(super) accepts_succession: bool,
-    /// Whether the node answers probes and roll calls, if it gossips with chitchat.
+    /// Whether the node answers probes and roll calls.
     #[prost(bool, tag = "10")]
     pub(super) answers_roll_calls: bool,
     /// Whether the node signs its rendezvous messages, and forwards the signatures of others.

@@ -1,4 +1,4 @@
-//! A member sends false reports to nodes that use chitchat. Each attack works against plain chitchat and must
+//! A member sends false reports to other nodes. Each attack works against plain chitchat and must
 //! fail here: it is counted under its rejection reason, no node is reported dead because of it, and every
 //! node can still announce changes.
 //!
@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use qmesh_discovery::{NodeState, Protocol, Rejection};
+use qmesh_discovery::{NodeState, Rejection};
 use qmesh_transport::NodeId;
 use tokio::time::sleep;
 
@@ -25,7 +25,7 @@ const GENERATION: u64 = 1;
 /// Sends the false report that `lie` builds about a victim, both to another node and to the victim itself.
 /// Checks that the report is counted under `rejection` and does no harm.
 async fn check(rejection: Rejection, lie: impl Fn(NodeId) -> Vec<u8>) {
-    let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
+    let (mesh, ids) = Mesh::of(4).await;
     let [viewer, liar, victim, _] = ids[..] else { panic!("four nodes") };
     for target in [viewer, victim] {
         // `map` returns a node's membership handle.
@@ -115,7 +115,7 @@ async fn a_forged_gc_version_does_not_reset_a_node() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_rejects_reports_about_itself() {
-    let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
+    let (mesh, ids) = Mesh::of(4).await;
     let lie = Delta::about(ids[2], GENERATION, 0).newest(u64::MAX).ack();
     mesh.map(ids[2]).received(ids[1], lie.into());
     assert_eq!(mesh.map(ids[2]).stats().rejections(Rejection::AboutUs), 1);
@@ -129,7 +129,7 @@ async fn an_impossible_heartbeat_is_rejected() {
 
 #[tokio::test(start_paused = true)]
 async fn a_plausible_forged_heartbeat_is_overtaken_by_its_owner() {
-    let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
+    let (mesh, ids) = Mesh::of(4).await;
     let lie = forge::syn("test", ids[2], GENERATION, [1_000_000_000, 0, 1]);
     for viewer in [ids[0], ids[3]] {
         mesh.map(viewer).received(ids[1], lie.clone().into());
@@ -143,7 +143,7 @@ async fn a_plausible_forged_heartbeat_is_overtaken_by_its_owner() {
 
 #[tokio::test(start_paused = true)]
 async fn a_roll_call_that_omits_nodes_removes_none() {
-    let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
+    let (mesh, ids) = Mesh::of(4).await;
     for number in [7, u64::MAX] {
         mesh.map(ids[0]).received(ids[1], forge::roll_call(number, ids[1]).into());
         mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| {
@@ -157,7 +157,7 @@ async fn a_roll_call_that_omits_nodes_removes_none() {
 
 #[tokio::test(start_paused = true)]
 async fn nonexistent_nodes_take_no_slots() {
-    let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
+    let (mesh, ids) = Mesh::of(4).await;
     let before = mesh.map(ids[0]).stats();
     for number in 0..200 {
         let invented = NodeId::from_bytes([number; 16]);
@@ -171,7 +171,7 @@ async fn nonexistent_nodes_take_no_slots() {
 
 #[tokio::test(start_paused = true)]
 async fn unlimited_generations_of_one_node_take_few_slots() {
-    let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
+    let (mesh, ids) = Mesh::of(4).await;
     for generation in 2..500 {
         mesh.map(ids[0]).received(ids[1], forge::syn("test", ids[1], generation, [5, 0, 1]).into());
     }

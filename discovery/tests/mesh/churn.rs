@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
-use qmesh_discovery::{Config, Protocol, Rejection};
+use qmesh_discovery::{Config, Rejection};
 use tokio::time::sleep;
 
 use crate::network::Mesh;
 
 /// The detections overlap, and the test ends before chitchat's first periodic exchange.
-pub(crate) async fn a_lost_update_is_repaired_while_nodes_keep_failing(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, 50).await;
+#[tokio::test(start_paused = true)]
+async fn a_lost_update_is_repaired_while_nodes_keep_failing() {
+    let (mut mesh, mut ids) = Mesh::of(50).await;
     for number in 0..24 {
         let victim = ids.pop().unwrap();
         mesh.kill(victim);
@@ -26,9 +27,10 @@ pub(crate) async fn a_lost_update_is_repaired_while_nodes_keep_failing(protocol:
     assert!(ids.iter().all(|id| mesh.view(*id, ids[0]).unwrap().zone.is_some()));
 }
 
-pub(crate) async fn no_join_is_rejected_while_dead_nodes_can_be_evicted(protocol: Protocol) {
+#[tokio::test(start_paused = true)]
+async fn no_join_is_rejected_while_dead_nodes_can_be_evicted() {
     let mut config = Config::local();
-    (config.protocol, config.nodes_max) = (protocol, 10);
+    config.nodes_max = 10;
     let (mut mesh, ids) = Mesh::with_config_and_nodes(config, 3).await;
     for number in 0..20 {
         let job = mesh.start(&format!("job-{number}"), 1).await;

@@ -1,16 +1,15 @@
-//! Checks the documented bandwidth use of the protocols.
+//! Checks the documented bandwidth use of gossip.
 
 use std::time::Duration;
 
-use qmesh_discovery::Protocol;
 use tokio::time::sleep;
 
 use crate::network::Mesh;
 
 /// Returns how many bytes each node of an idle mesh sends per second, and the size of a digest (the list of
 /// all nodes).
-async fn measure_traffic(protocol: Protocol, nodes: usize) -> (u64, usize) {
-    let (mesh, ids) = Mesh::of(protocol, nodes).await;
+async fn measure_traffic(nodes: usize) -> (u64, usize) {
+    let (mesh, ids) = Mesh::of(nodes).await;
     sleep(Duration::from_secs(2)).await;
     // `map` returns a node's membership handle.
     let sent = |mesh: &Mesh| ids.iter().map(|id| mesh.map(*id).stats().bytes_out).sum::<u64>();
@@ -20,19 +19,10 @@ async fn measure_traffic(protocol: Protocol, nodes: usize) -> (u64, usize) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn chitchat_sends_at_most_240_bytes_per_interval_in_small_and_large_meshes() {
+async fn a_node_sends_at_most_240_bytes_per_interval_in_small_and_large_meshes() {
     for nodes in [10, 70] {
-        let (bytes_per_second, digest) = measure_traffic(Protocol::Chitchat, nodes).await;
+        let (bytes_per_second, digest) = measure_traffic(nodes).await;
         assert!((240..=5 * 240).contains(&bytes_per_second), "{nodes} nodes: {bytes_per_second} B/s");
         assert_eq!(digest, 2 + nodes * 53);
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn about_three_pulses_of_one_byte_per_node_are_sent_per_interval() {
-    let (bytes_per_second, digest) = measure_traffic(Protocol::Pulse, 50).await;
-    assert_eq!(digest, 7 + 10 + 50);
-    // Three pulses per interval are 15 per second. Allow 20 % more or less.
-    let (least, most) = (15 * 4 / 5 * digest as u64, 18 * digest as u64);
-    assert!((least..=most).contains(&bytes_per_second), "{bytes_per_second} B/s, not {least} to {most}");
 }

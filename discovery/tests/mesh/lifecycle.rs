@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh_discovery::{AnnounceError, Change, Config, NodeState, Protocol, RECORD_BYTES_MAX, StartError};
+use qmesh_discovery::{AnnounceError, Change, Config, NodeState, RECORD_BYTES_MAX, StartError};
 use qmesh_test_support::size;
 use qmesh_transport::NodeId;
 use tokio::time::{Instant, timeout};
@@ -11,8 +11,9 @@ use crate::network::{Mesh, service};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-pub(crate) async fn fifty_nodes_detect_a_killed_node_within_two_seconds(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, 50).await;
+#[tokio::test(start_paused = true)]
+async fn fifty_nodes_detect_a_killed_node_within_two_seconds() {
+    let (mut mesh, mut ids) = Mesh::of(50).await;
     // `map` returns a node's membership handle.
     let snapshot = mesh.map(ids[7]).directory().snapshot();
     assert_eq!(snapshot.endpoints("chat.Chat").len(), 50);
@@ -29,8 +30,9 @@ pub(crate) async fn fifty_nodes_detect_a_killed_node_within_two_seconds(protocol
     }
 }
 
-pub(crate) async fn two_nodes_see_each_other_as_soon_as_they_connect(protocol: Protocol) {
-    let (mut mesh, ids) = Mesh::of(protocol, 3).await;
+#[tokio::test(start_paused = true)]
+async fn two_nodes_see_each_other_as_soon_as_they_connect() {
+    let (mut mesh, ids) = Mesh::of(3).await;
     let new_node = mesh.start("newcomer", 1).await;
     // `greet` opens a session between two nodes.
     mesh.greet(new_node, ids[0]);
@@ -42,15 +44,15 @@ pub(crate) async fn two_nodes_see_each_other_as_soon_as_they_connect(protocol: P
 }
 
 /// Settings that make the failure detector slow.
-fn slow_detector(protocol: Protocol) -> Config {
+fn slow_detector() -> Config {
     let mut config = Config::local();
-    config.protocol = protocol;
     config.phi_threshold = 30.0;
     config
 }
 
-pub(crate) async fn a_silent_node_is_declared_dead_soon_after_its_session_is_lost(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(protocol), 5).await;
+#[tokio::test(start_paused = true)]
+async fn a_silent_node_is_declared_dead_soon_after_its_session_is_lost() {
+    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(), 5).await;
     // Wait out the startup grace period, during which no peer is declared dead.
     mesh.throughout("all nodes stay alive", 15 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let dead = ids.swap_remove(2);
@@ -61,8 +63,9 @@ pub(crate) async fn a_silent_node_is_declared_dead_soon_after_its_session_is_los
     mesh.until("the dead node is removed", detection_time_max, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
-pub(crate) async fn a_paused_node_declares_no_peer_dead(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 5).await;
+#[tokio::test(start_paused = true)]
+async fn a_paused_node_declares_no_peer_dead() {
+    let (mesh, ids) = Mesh::of(5).await;
     // Delay messages, so that a false suspicion could arise before the first heartbeat arrives.
     mesh.add_latency_ms(30);
     mesh.throughout("all nodes stay alive", 10 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
@@ -71,8 +74,9 @@ pub(crate) async fn a_paused_node_declares_no_peer_dead(protocol: Protocol) {
     mesh.throughout("all nodes stay alive", 10 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
-pub(crate) async fn a_node_declared_dead_stays_unlisted_although_peers_still_report_it(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(protocol), 5).await;
+#[tokio::test(start_paused = true)]
+async fn a_node_declared_dead_stays_unlisted_although_peers_still_report_it() {
+    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(), 5).await;
     mesh.throughout("all nodes stay alive", 15 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let dead = ids.swap_remove(2);
     mesh.kill(dead);
@@ -85,8 +89,9 @@ pub(crate) async fn a_node_declared_dead_stays_unlisted_although_peers_still_rep
     mesh.throughout("the buried node stays removed", 60 * SECOND, is_gone).await;
 }
 
-pub(crate) async fn a_suspected_node_stays_alive_while_any_peer_hears_from_it(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(protocol), 4).await;
+#[tokio::test(start_paused = true)]
+async fn a_suspected_node_stays_alive_while_any_peer_hears_from_it() {
+    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(), 4).await;
     // The remote node has a session with `ids[0]` only.
     let remote = mesh.start_behind(ids[0], "remote").await;
     ids.push(remote);
@@ -96,8 +101,9 @@ pub(crate) async fn a_suspected_node_stays_alive_while_any_peer_hears_from_it(pr
     mesh.throughout("the remote node stays alive", 15 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
-pub(crate) async fn a_change_reaches_all_peers_at_once(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 10).await;
+#[tokio::test(start_paused = true)]
+async fn a_change_reaches_all_peers_at_once() {
+    let (mesh, ids) = Mesh::of(10).await;
     mesh.map(ids[3]).announce(|own| own.services.push(service("mail.Box"))).unwrap();
     let is_known = |mesh: &Mesh| {
         ids.iter().all(|id| mesh.map(*id).directory().snapshot().endpoints("mail.Box").len() == 1)
@@ -106,16 +112,18 @@ pub(crate) async fn a_change_reaches_all_peers_at_once(protocol: Protocol) {
     assert!(took < Duration::from_millis(50), "{took:?}");
 }
 
-pub(crate) async fn only_ready_nodes_are_endpoints(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 3).await;
+#[tokio::test(start_paused = true)]
+async fn only_ready_nodes_are_endpoints() {
+    let (mesh, ids) = Mesh::of(3).await;
     mesh.map(ids[1]).announce(|own| own.state = NodeState::Draining).unwrap();
     let endpoints = |mesh: &Mesh| mesh.map(ids[0]).directory().snapshot().endpoints("chat.Chat").len();
     mesh.until("the draining node stops being an endpoint", SECOND, |mesh| endpoints(mesh) == 2).await;
     assert_eq!(mesh.view(ids[0], ids[1]).unwrap().state, NodeState::Draining);
 }
 
-pub(crate) async fn a_leaving_node_is_removed_within_an_interval_and_cannot_announce(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, 50).await;
+#[tokio::test(start_paused = true)]
+async fn a_leaving_node_is_removed_within_an_interval_and_cannot_announce() {
+    let (mut mesh, mut ids) = Mesh::of(50).await;
     let mut watch = mesh.map(ids[0]).directory().watch();
     assert_eq!(watch.next().await.len(), 50);
 
@@ -138,14 +146,11 @@ pub(crate) async fn a_leaving_node_is_removed_within_an_interval_and_cannot_anno
     mesh.throughout("the departed node stays removed", 5 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
-pub(crate) async fn leave_waits_up_to_two_intervals_for_acknowledgements(protocol: Protocol) {
-    let (mut mesh, ids) = Mesh::of(protocol, 5).await;
+#[tokio::test(start_paused = true)]
+async fn leave_waits_up_to_two_intervals_for_acknowledgements() {
+    let (mut mesh, ids) = Mesh::of(5).await;
     let full_wait = mesh.config.interval * 2;
-    let acknowledgement_time_max = match protocol {
-        Protocol::Chitchat => mesh.config.interval / 4,
-        _ => full_wait,
-    };
-    assert!(leave(&mesh, ids[1]).await <= acknowledgement_time_max);
+    assert!(leave(&mesh, ids[1]).await <= mesh.config.interval / 4);
     assert!(ids.iter().all(|id| mesh.view(*id, ids[1]).is_none()));
 
     mesh.isolate(&[ids[2]]);
@@ -158,11 +163,12 @@ pub(crate) async fn leave_waits_up_to_two_intervals_for_acknowledgements(protoco
     assert_eq!(leave(&mesh, ids[0]).await, full_wait, "no peer is alive, but one never announced leaving");
 }
 
-pub(crate) async fn the_last_node_leaves_without_waiting(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 2).await;
+#[tokio::test(start_paused = true)]
+async fn the_last_node_leaves_without_waiting() {
+    let (mesh, ids) = Mesh::of(2).await;
     leave(&mesh, ids[1]).await;
     let took = leave(&mesh, ids[0]).await;
-    assert!(protocol != Protocol::Chitchat || took < mesh.config.interval / 4, "{took:?}");
+    assert!(took < mesh.config.interval / 4, "{took:?}");
 }
 
 /// Makes a node leave, and returns how long that took.
@@ -172,8 +178,9 @@ async fn leave(mesh: &Mesh, id: NodeId) -> Duration {
     started_at.elapsed()
 }
 
-pub(crate) async fn a_watch_reports_joins_updates_and_deaths_and_is_cancel_safe(protocol: Protocol) {
-    let (mut mesh, ids) = Mesh::of(protocol, 2).await;
+#[tokio::test(start_paused = true)]
+async fn a_watch_reports_joins_updates_and_deaths_and_is_cancel_safe() {
+    let (mut mesh, ids) = Mesh::of(2).await;
     let mut watch = mesh.map(ids[0]).directory().watch();
     assert!(matches!(&watch.next().await[..], [Change::Joined(_), Change::Joined(_)]));
     assert!(timeout(SECOND, watch.next()).await.is_err(), "nothing changes");
@@ -188,8 +195,9 @@ pub(crate) async fn a_watch_reports_joins_updates_and_deaths_and_is_cancel_safe(
     assert!(matches!(&changes[..], [Change::Died(record)] if record.id == ids[1]));
 }
 
-pub(crate) async fn a_restarted_node_replaces_its_previous_incarnation(protocol: Protocol) {
-    let (mut mesh, ids) = Mesh::of(protocol, 5).await;
+#[tokio::test(start_paused = true)]
+async fn a_restarted_node_replaces_its_previous_incarnation() {
+    let (mut mesh, ids) = Mesh::of(5).await;
     mesh.kill(ids[2]);
     let again = mesh.start("node-2", 1_000).await;
     assert_eq!(again, ids[2]);
@@ -201,8 +209,9 @@ pub(crate) async fn a_restarted_node_replaces_its_previous_incarnation(protocol:
     mesh.throughout("the new incarnation stays listed", 5 * SECOND, is_new).await;
 }
 
-pub(crate) async fn a_node_whose_clock_went_back_replaces_its_previous_incarnation(protocol: Protocol) {
-    let mut mesh = Mesh::new(protocol);
+#[tokio::test(start_paused = true)]
+async fn a_node_whose_clock_went_back_replaces_its_previous_incarnation() {
+    let mut mesh = Mesh::with(Config::local());
     let (first, other) = (mesh.start("first", 1_000).await, mesh.start("other", 1).await);
     mesh.greet(first, other);
     mesh.until("both nodes see each other", 5 * SECOND, |mesh| mesh.all_see_exactly(&[first, other])).await;
@@ -217,8 +226,9 @@ pub(crate) async fn a_node_whose_clock_went_back_replaces_its_previous_incarnati
     assert!(record.generation > 1_000, "{record:?}");
 }
 
-pub(crate) async fn restarting_gossip_keeps_all_nodes_listed(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 10).await;
+#[tokio::test(start_paused = true)]
+async fn restarting_gossip_keeps_all_nodes_listed() {
+    let (mesh, ids) = Mesh::of(10).await;
     let before = mesh.view(ids[0], ids[4]).unwrap();
     mesh.map(ids[4]).restart().await.unwrap();
     mesh.throughout("all nodes see each other", 6 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
@@ -227,8 +237,9 @@ pub(crate) async fn restarting_gossip_keeps_all_nodes_listed(protocol: Protocol)
     assert_eq!(after.incarnation, before.incarnation);
 }
 
-pub(crate) async fn an_oversized_record_is_rejected_and_the_previous_record_stays_valid(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 2).await;
+#[tokio::test(start_paused = true)]
+async fn an_oversized_record_is_rejected_and_the_previous_record_stays_valid() {
+    let (mesh, ids) = Mesh::of(2).await;
     let many = (0..200).map(|number| service(&format!("service.Number{number}")));
     let refused = mesh.map(ids[0]).announce(|own| own.services.extend(many)).unwrap_err();
     let AnnounceError::TooLarge(too_large) = refused else { panic!("{refused}") };
@@ -242,16 +253,18 @@ pub(crate) async fn an_oversized_record_is_rejected_and_the_previous_record_stay
     assert_eq!(mesh.view(ids[1], ids[0]).unwrap().services.len(), 1);
 }
 
-pub(crate) async fn forty_services_fit_into_a_record(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 2).await;
+#[tokio::test(start_paused = true)]
+async fn forty_services_fit_into_a_record() {
+    let (mesh, ids) = Mesh::of(2).await;
     let forty = (0..40).map(|number| service(&format!("company.product.Service{number}")));
     mesh.map(ids[0]).announce(|own| own.services = forty.collect()).unwrap();
     let is_known = |mesh: &Mesh| mesh.view(ids[1], ids[0]).is_some_and(|node| node.services.len() == 40);
     mesh.until("the record arrives", SECOND, is_known).await;
 }
 
-pub(crate) async fn a_full_mesh_rejects_another_node_and_counts_the_rejection(protocol: Protocol) {
-    let mut mesh = Mesh::new(protocol);
+#[tokio::test(start_paused = true)]
+async fn a_full_mesh_rejects_another_node_and_counts_the_rejection() {
+    let mut mesh = Mesh::with(Config::local());
     mesh.config.nodes_max = 3;
     let mut ids = Vec::new();
     for number in 0..3 {
@@ -268,8 +281,9 @@ pub(crate) async fn a_full_mesh_rejects_another_node_and_counts_the_rejection(pr
     assert!(mesh.map(ids[0]).stats().rejections(qmesh_discovery::Rejection::Full) > 0);
 }
 
-pub(crate) async fn a_node_is_still_discovered_after_two_hundred_restarts(protocol: Protocol) {
-    let (mut mesh, ids) = Mesh::of(protocol, 4).await;
+#[tokio::test(start_paused = true)]
+async fn a_node_is_still_discovered_after_two_hundred_restarts() {
+    let (mut mesh, ids) = Mesh::of(4).await;
     let others = [ids[0], ids[1], ids[2]];
     for start in 2..=200 {
         mesh.kill(ids[3]);
@@ -286,8 +300,9 @@ pub(crate) async fn a_node_is_still_discovered_after_two_hundred_restarts(protoc
     mesh.throughout("all nodes stay listed", 5 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
-pub(crate) async fn dead_nodes_are_evicted_for_new_nodes_when_the_mesh_is_full(protocol: Protocol) {
-    let mut mesh = Mesh::new(protocol);
+#[tokio::test(start_paused = true)]
+async fn dead_nodes_are_evicted_for_new_nodes_when_the_mesh_is_full() {
+    let mut mesh = Mesh::with(Config::local());
     mesh.config.nodes_max = 8;
     let first = mesh.start("first", 1).await;
     let second = mesh.start("second", 1).await;
@@ -307,8 +322,9 @@ pub(crate) async fn dead_nodes_are_evicted_for_new_nodes_when_the_mesh_is_full(p
         .await;
 }
 
-pub(crate) async fn a_dead_node_is_forgotten_but_idle_nodes_are_not(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, 4).await;
+#[tokio::test(start_paused = true)]
+async fn a_dead_node_is_forgotten_but_idle_nodes_are_not() {
+    let (mut mesh, mut ids) = Mesh::of(4).await;
     mesh.kill(ids.remove(0));
     mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let versions = || Vec::from_iter(ids.iter().map(|id| mesh.map(*id).directory().version()));
@@ -320,25 +336,26 @@ pub(crate) async fn a_dead_node_is_forgotten_but_idle_nodes_are_not(protocol: Pr
     assert!(ids.iter().all(|id| mesh.map(*id).stats().digest_nodes == 3));
 }
 
-pub(crate) async fn seventy_nodes_detect_a_dead_host_within_six_seconds(protocol: Protocol) {
-    let mut config = Config::lan();
-    config.protocol = protocol;
-    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(config, 70).await;
+#[tokio::test(start_paused = true)]
+async fn seventy_nodes_detect_a_dead_host_within_six_seconds() {
+    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(Config::lan(), 70).await;
     mesh.throughout("all nodes stay alive", 4 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     ids.split_off(64).into_iter().for_each(|id| mesh.kill(id));
     mesh.until("the dead nodes are removed", 6 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
 }
 
-pub(crate) async fn a_node_passes_on_the_records_that_were_pushed_to_it(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, 3).await;
+#[tokio::test(start_paused = true)]
+async fn a_node_passes_on_the_records_that_were_pushed_to_it() {
+    let (mut mesh, mut ids) = Mesh::of(3).await;
     for (gateway, name) in [(ids[0], "first"), (ids[1], "second"), (ids[2], "third")] {
         ids.push(mesh.start_behind(gateway, name).await);
         mesh.until("all nodes see each other", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     }
 }
 
-pub(crate) async fn records_that_fill_many_messages_reach_a_new_node(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, 20).await;
+#[tokio::test(start_paused = true)]
+async fn records_that_fill_many_messages_reach_a_new_node() {
+    let (mut mesh, mut ids) = Mesh::of(20).await;
     for id in &ids {
         let many = (0..45).map(|number| service(&format!("of.{}.Service{number}", id.short())));
         mesh.map(*id).announce(|own| own.services.extend(many)).unwrap();
@@ -350,8 +367,9 @@ pub(crate) async fn records_that_fill_many_messages_reach_a_new_node(protocol: P
     mesh.until("the new node has all records", 5 * SECOND, sees_all).await;
 }
 
-pub(crate) async fn failure_detection_tolerates_five_percent_loss(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, size::of(21, 50)).await;
+#[tokio::test(start_paused = true)]
+async fn failure_detection_tolerates_five_percent_loss() {
+    let (mut mesh, mut ids) = Mesh::of(size::of(21, 50)).await;
     mesh.drop_one_in(20);
     mesh.throughout("all nodes stay alive", size::of(5, 30) * SECOND, |mesh| mesh.all_see_exactly(&ids))
         .await;
@@ -361,8 +379,9 @@ pub(crate) async fn failure_detection_tolerates_five_percent_loss(protocol: Prot
     println!("with message loss, all nodes removed the killed node after {took:?}");
 }
 
-pub(crate) async fn failure_detection_tolerates_high_latency(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, 50).await;
+#[tokio::test(start_paused = true)]
+async fn failure_detection_tolerates_high_latency() {
+    let (mut mesh, mut ids) = Mesh::of(50).await;
     mesh.add_latency_ms(100);
     mesh.throughout("all nodes stay alive", 10 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let dead = ids.swap_remove(20);
@@ -370,3 +389,8 @@ pub(crate) async fn failure_detection_tolerates_high_latency(protocol: Protocol)
     let took = mesh.until("the dead node is removed", 4 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     println!("with high latency, all nodes removed the killed node after {took:?}");
 }
+
+size::also_in_full!(
+    fifty_nodes_detect_a_killed_node_within_two_seconds,
+    failure_detection_tolerates_five_percent_loss,
+);

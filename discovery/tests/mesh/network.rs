@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use qmesh_discovery::{
-    Announcement, Carrier, Config, GopherMap, GossipStopped, NodeRecord, NodeState, Protocol, ServiceRecord,
+    Announcement, Carrier, Config, GopherMap, GossipStopped, NodeRecord, NodeState, ServiceRecord,
 };
 use qmesh_test_support::wait;
 use qmesh_transport::{Address, Authority, Identity, NodeId};
@@ -118,12 +118,6 @@ impl Links {
 }
 
 impl Mesh {
-    pub(crate) fn new(protocol: Protocol) -> Self {
-        let mut config = Config::local();
-        config.protocol = protocol;
-        Self::with(config)
-    }
-
     pub(crate) fn with(config: Config) -> Self {
         let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
         let links = Arc::new(Links::default());
@@ -133,8 +127,8 @@ impl Mesh {
     }
 
     /// Creates a mesh of `count` nodes that have joined through the first node and know each other.
-    pub(crate) async fn of(protocol: Protocol, count: usize) -> (Self, Vec<NodeId>) {
-        Self::new(protocol).start_nodes(count).await
+    pub(crate) async fn of(count: usize) -> (Self, Vec<NodeId>) {
+        Self::with(Config::local()).start_nodes(count).await
     }
 
     pub(crate) async fn with_config_and_nodes(config: Config, count: usize) -> (Self, Vec<NodeId>) {

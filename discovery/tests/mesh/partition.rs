@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use qmesh_discovery::Protocol;
 use qmesh_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
@@ -32,28 +31,33 @@ async fn partition_and_heal(mesh: &Mesh, ids: &[NodeId], count: usize, time: Dur
         .await;
 }
 
-pub(crate) async fn a_short_partition_heals(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 10).await;
+#[tokio::test(start_paused = true)]
+async fn a_short_partition_heals() {
+    let (mesh, ids) = Mesh::of(10).await;
     partition_and_heal(&mesh, &ids, 5, Duration::from_secs(5)).await;
 }
 
-pub(crate) async fn a_partition_of_fifty_nodes_heals(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 50).await;
+#[tokio::test(start_paused = true)]
+async fn a_partition_of_fifty_nodes_heals() {
+    let (mesh, ids) = Mesh::of(50).await;
     partition_and_heal(&mesh, &ids, 20, Duration::from_secs(30)).await;
 }
 
-pub(crate) async fn a_partition_heals_after_the_halves_forgot_each_other(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 4).await;
+#[tokio::test(start_paused = true)]
+async fn a_partition_heals_after_the_halves_forgot_each_other() {
+    let (mesh, ids) = Mesh::of(4).await;
     partition_and_heal(&mesh, &ids, 2, Duration::from_mins(10)).await;
 }
 
-pub(crate) async fn a_partition_heals_just_before_the_halves_forget_each_other(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 4).await;
+#[tokio::test(start_paused = true)]
+async fn a_partition_heals_just_before_the_halves_forget_each_other() {
+    let (mesh, ids) = Mesh::of(4).await;
     partition_and_heal(&mesh, &ids, 2, mesh.config.dead_grace.mul_f64(0.7)).await;
 }
 
-pub(crate) async fn a_node_keeps_its_generation_across_a_ten_minute_partition(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 3).await;
+#[tokio::test(start_paused = true)]
+async fn a_node_keeps_its_generation_across_a_ten_minute_partition() {
+    let (mesh, ids) = Mesh::of(3).await;
     let before = mesh.view(ids[1], ids[0]).unwrap();
     partition_and_heal(&mesh, &ids, 1, Duration::from_mins(10)).await;
     assert_eq!(
@@ -63,8 +67,9 @@ pub(crate) async fn a_node_keeps_its_generation_across_a_ten_minute_partition(pr
     );
 }
 
-pub(crate) async fn a_peer_stays_alive_without_gossip_while_its_data_arrives(protocol: Protocol) {
-    let (mesh, ids) = Mesh::of(protocol, 2).await;
+#[tokio::test(start_paused = true)]
+async fn a_peer_stays_alive_without_gossip_while_its_data_arrives() {
+    let (mesh, ids) = Mesh::of(2).await;
     let is_alive = |mesh: &Mesh| mesh.view(ids[0], ids[1]).is_some();
     mesh.isolate(&ids[1..]);
     let end = Instant::now() + mesh.config.dead_grace * 2;

@@ -59,7 +59,7 @@ impl NodeInner {
             version: concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"), ".0")
                 .to_owned(),
             release: Some(env!("CARGO_PKG_VERSION").to_owned()),
-            protocols: vec![format!("qmesh/{PROTOCOL}"), format!("gossip/{}", self.config().gossip.protocol)],
+            protocols: vec![format!("qmesh/{PROTOCOL}"), "gossip/chitchat".to_owned()],
             incarnation: self.incarnation(),
             unix_ms: self.clock().now_ms(),
             up_ms: millis(self.since().elapsed()),

@@ -168,10 +168,18 @@ impl ControlClient {
         // The hello is the first message of a session. A control client has no incarnation and no dial
         // sequence number, so it sends 0 for both.
         let (incarnation, dial, timeout) = (0, 0, REPLY_TIMEOUT);
-        // A control client does not gossip, and issues no certificates.
-        let (gossip, issues) = (None, None);
+        // A control client issues no certificates.
+        let issues = None;
         let lost = LostDials::default();
-        let own = LocalHello { credentials: &credentials, incarnation, dial, lost, gossip, issues, timeout };
+        let own = LocalHello {
+            credentials: &credentials,
+            incarnation,
+            dial,
+            lost,
+            is_node: false,
+            issues,
+            timeout,
+        };
         let introduced = hello::introduce(own, Arc::clone(&session)).await;
         let GreetedSession { link, name: node, mut frames, writer } =
             introduced.map_err(|error: HelloError| ControlError::Hello(error.to_string()))?;

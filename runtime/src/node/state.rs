@@ -269,11 +269,11 @@ impl NodeInner {
     /// The hello with which this node introduces itself.
     pub(crate) fn local_hello(&self) -> LocalHello<'_> {
         let Parts { config, credentials, incarnation, .. } = &self.parts;
-        let (gossip, timeout) = (Some(config.gossip.protocol), config.limits.opening_timeout);
+        let timeout = config.limits.opening_timeout;
         // The id of the key with which this node issues certificates, if it has a CA.
         let issues = self.parts.issuer.as_ref().map(|issuer| issuer.authority().signer());
         let (incarnation, lost) = (*incarnation, LostDials::default());
-        LocalHello { credentials, incarnation, dial: 0, lost, gossip, issues, timeout }
+        LocalHello { credentials, incarnation, dial: 0, lost, is_node: true, issues, timeout }
     }
 
     #[inline]

@@ -3,7 +3,7 @@
 use std::{convert::Infallible, env, ffi::OsString, net::Ipv4Addr, path::Path, time::Duration};
 
 use clap::{ArgAction, Args, ValueEnum};
-use qmesh_discovery::{Protocol, SeedSource};
+use qmesh_discovery::SeedSource;
 use qmesh_transport::{Address, CongestionControl, Identity, IdentityError};
 
 #[cfg(feature = "websocket")]
@@ -55,8 +55,9 @@ pub struct Hosting {
     /// Timeouts and failure detection for the mesh's network (default: `lan`).
     #[arg(long, value_enum, ignore_case = true)]
     preset: Option<Preset>,
-    #[command(flatten)]
-    gossip: GossipArgs,
+    /// Has no effect: `chitchat` is the only gossip protocol.
+    #[arg(long, value_name = "PROTOCOL", value_parser = check_gossip_protocol)]
+    gossip: Option<String>,
     /// The congestion controller for this node's outgoing QUIC traffic (default: `bbr` with the preset `wan`,
     /// else `cubic`).
     #[arg(long, value_enum, ignore_case = true, value_name = "NAME")]
@@ -135,26 +136,6 @@ pub struct Hosting {
     #[cfg(feature = "websocket")]
     #[command(flatten)]
     web: WebArgs,
-}
-
-/// The choice of the gossip protocol.
-#[derive(Clone, Copy, Debug, Args)]
-pub struct GossipArgs {
-    /// The gossip protocol, which must be the same on all nodes of a mesh (default: chitchat).
-    #[arg(long, env = "QMESH_GOSSIP", hide_env_values = true, value_enum, ignore_case = true)]
-    #[arg(value_name = "PROTOCOL")]
-    gossip: Option<Gossip>,
-}
-
-/// The values of [`Protocol`].
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum Gossip {
-    /// Probes one peer, and checks all nodes after a failure.
-    #[cfg(feature = "chitchat")]
-    Chitchat,
-    /// Spreads the liveness of all nodes continuously.
-    #[value(alias = "pulses")]
-    Pulse,
 }
 
 /// The values of [`CongestionControl`].
@@ -284,20 +265,6 @@ impl Plan<'_> {
     }
 }
 
-// === impl GossipArgs ===
-
-impl GossipArgs {
-    /// The selected protocol.
-    #[must_use]
-    pub fn protocol(self) -> Protocol {
-        self.gossip.map_or_else(Protocol::default, |gossip| match gossip {
-            #[cfg(feature = "chitchat")]
-            Gossip::Chitchat => Protocol::Chitchat,
-            Gossip::Pulse => Protocol::Pulse,
-        })
-    }
-}
-
 // === impl Hosting ===
 
 impl Hosting {
@@ -308,7 +275,6 @@ impl Hosting {
             Some(Preset::Wan) => Config::wan(),
             Some(Preset::Lan) | None => Config::lan(),
         };
-        config.gossip.protocol = self.gossip.protocol();
         config.quic.congestion_control = match self.congestion_control {
             Some(Controller::Cubic) => CongestionControl::Cubic,
             Some(Controller::Bbr) => CongestionControl::Bbr,
@@ -388,6 +354,18 @@ impl Hosting {
     }
 }
 
+/// Accepts `chitchat`, and refuses the other protocol of 0.1.4 with its upgrade step.
+fn check_gossip_protocol(name: &str) -> Result<String, &'static str> {
+    match name.to_ascii_lowercase().as_str() {
+        "chitchat" => Ok(name.to_owned()),
+        "pulse" | "pulses" => Err(
+            "gossip by pulses was removed; restart all nodes with `--gossip chitchat` while they still run \
+             0.1.4, and then upgrade them",
+        ),
+        _ => Err("the only gossip protocol is `chitchat`"),
+    }
+}
+
 /// The environment from which a store reads its settings. As in libpq, `HOME` defaults to the account's home
 /// directory, so that a service without that variable still verifies its database with `root.crt`.
 pub fn store_variables() -> impl Iterator<Item = (OsString, OsString)> {
@@ -422,11 +400,14 @@ mod tests {
     }
 
     #[test]
-    fn the_gossip_protocol_is_selectable() {
-        let protocol = |args: &str| TestArgs::parse_from(args.split(' ')).hosting.config().gossip.protocol;
-        assert_eq!(protocol("serve"), Protocol::default());
-        assert_eq!(protocol("serve --preset=wan --gossip=pulse"), Protocol::Pulse);
-        assert_eq!(protocol("serve --gossip=pulses"), Protocol::Pulse);
+    fn chitchat_is_accepted_and_pulses_are_refused_with_the_upgrade_step() {
+        let parse = |flag| TestArgs::try_parse_from(["serve", flag]).map(drop);
+        parse("--gossip=chitchat").unwrap();
+        parse("--gossip=Chitchat").unwrap();
+        for flag in ["--gossip=pulse", "--gossip=pulses"] {
+            let error = parse(flag).unwrap_err().to_string();
+            assert!(error.contains("`--gossip chitchat` while they still run 0.1.4"), "{error}");
+        }
     }
 
     #[test]

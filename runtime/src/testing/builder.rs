@@ -7,7 +7,6 @@ use qmesh_transport::{Address, Authority, Identity, Link, MemoryNetwork};
 use tokio::time::Instant;
 
 use crate::{
-    GossipProtocol,
     builder::NodeBuilder,
     config::Config,
     testing::{
@@ -26,7 +25,6 @@ pub struct MeshBuilder {
     nodes: usize,
     seed_nodes: usize,
     seed: u64,
-    gossip: GossipProtocol,
     config: Config,
     link: Link,
     listen: Option<Listen>,
@@ -41,7 +39,6 @@ impl MeshBuilder {
             nodes: 3,
             seed_nodes: 3,
             seed: 0,
-            gossip: GossipProtocol::Pulse,
             config: Config::local(),
             link: Link::default(),
             listen: None,
@@ -69,7 +66,7 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets the configuration of every node (default [`Config::local`]), except the gossip protocol.
+    /// Sets the configuration of every node (default [`Config::local`]).
     pub fn config(mut self, config: Config) -> Self {
         self.config = config;
         self
@@ -94,20 +91,6 @@ impl MeshBuilder {
     pub fn ledger(mut self, ledger: &Ledger) -> Self {
         self.ledger = ledger.clone();
         self
-    }
-
-    /// Uses chitchat for gossip instead of the [pulse protocol](GossipProtocol::Pulse).
-    /// Needs the feature `chitchat`.
-    #[cfg(feature = "chitchat")]
-    pub const fn chitchat(mut self) -> Self {
-        self.gossip = GossipProtocol::Chitchat;
-        self
-    }
-
-    /// Sets the [seed](Self::seed), and uses [chitchat](Self::chitchat) if it is odd.
-    #[cfg(feature = "chitchat")]
-    pub const fn seed_and_gossip(self, seed: u64) -> Self {
-        if seed % 2 == 1 { self.seed(seed).chitchat() } else { self.seed(seed) }
     }
 
     /// Configures each node on every start and restart, typically to add services: `.furnish(|site, node|
@@ -151,7 +134,6 @@ impl MeshBuilder {
             identity: Identity::seeded(&authority, self.seed),
             authority,
             config: self.config,
-            gossip: self.gossip,
             listen: self.listen,
             furnish: self.furnish,
         };

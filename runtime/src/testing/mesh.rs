@@ -13,7 +13,6 @@ use qmesh_transport::{Address, Authority, Identity, MemoryNetwork};
 use tokio::time::Instant;
 
 use crate::{
-    GossipProtocol,
     builder::NodeBuilder,
     client::ServiceClient,
     config::Config,
@@ -52,7 +51,6 @@ pub struct Mesh {
     pub(super) authority: Authority,
     pub(super) identity: Identity,
     pub(super) config: Config,
-    pub(super) gossip: GossipProtocol,
     pub(super) listen: Option<Listen>,
     /// The callback that configures each node's builder.
     pub(super) furnish: Configure,
@@ -297,7 +295,7 @@ impl Mesh {
         drop(slots);
         let seed = self.seed ^ ((number as u64 + 1) << 48) ^ ((restarts + 1) << 32);
         let name = site.name().to_owned();
-        ((self.furnish)(&site, builder).simulated(seed, clock, self.gossip), name)
+        ((self.furnish)(&site, builder).simulated(seed, clock), name)
     }
 
     pub(super) fn shift_clock(&self, number: usize, by_ms: i64) {

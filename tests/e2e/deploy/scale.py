@@ -159,7 +159,7 @@ def measure(args: argparse.Namespace, size: int) -> dict[str, Any]:
     with Processes() as processes:
         folder, members = processes.folder, Members()
         command = [args.qmesh, "serve", "echo.Echo", "--data-dir", str(folder / "data"), "--log-format", "json"]
-        command += [f"--{flag}={value}" for flag in ("preset", "gossip") if (value := getattr(args, flag))]
+        command += [f"--preset={args.preset}"] if args.preset else []
         for number in range(size):
             members.nodes.append(Node(processes, command, f"node-{number}"))
             # The first node creates the CA.
@@ -192,7 +192,6 @@ def main() -> None:
     parser.add_argument("qmesh", type=os.path.abspath, help="the binary to measure")
     parser.add_argument("--nodes", default=[10, 30, 60, 70, 100, 200], type=lambda text: [int(size) for size in text.split(",")], help="the sizes")
     parser.add_argument("--preset", help="passed to the nodes (default: theirs, which is `lan`)")
-    parser.add_argument("--gossip", help="passed to the nodes")
     parser.add_argument("--overload", type=float, default=4, help="seconds of each kind of overload")
     parser.add_argument("--settle", type=float, default=0, help="seconds before the silent death and the CPU measurement; idle sessions close after 45")
     parser.add_argument("--measure", type=float, default=6, help="seconds of the CPU measurement")

@@ -8,7 +8,7 @@ import pytest
 from e2e.support.hosts import FOLDER, Host, run_line, wait
 from e2e.support.processes import spawn
 
-pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router", "gossip")]
+pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router")]
 
 
 def test_loopback_of_another_host() -> None:

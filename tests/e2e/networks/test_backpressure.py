@@ -10,7 +10,7 @@ from e2e.networks.downloads import DATA, Download, connect, found, serve, server
 from e2e.support.hosts import Host, cut, run_line, wait
 from e2e.support.links import limit
 
-pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router", "gossip")]
+pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router")]
 
 # Together with a download and a new connection, these reach the tunnel's connection limit.
 STALLED = 1022

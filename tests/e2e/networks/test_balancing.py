@@ -14,7 +14,7 @@ from e2e.support.hosts import FOLDER, Host, wait
 from e2e.support.links import delay
 from e2e.support.processes import Process, attempt
 
-pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router", "gossip")]
+pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router")]
 
 FAULTS = ("refusing", "paused", "far")
 CALLS = 60

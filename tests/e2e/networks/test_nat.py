@@ -7,7 +7,7 @@ import pytest
 
 from e2e.support.hosts import Host, cut, heal, run_line, wait
 
-pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router", "gossip")]
+pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router")]
 
 LISTEN = "--listen 0.0.0.0:4433"
 

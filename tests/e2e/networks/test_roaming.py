@@ -4,7 +4,7 @@ import pytest
 
 from e2e.support.hosts import Host, run_line, wait
 
-pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router", "gossip")]
+pytestmark = [pytest.mark.isolated, pytest.mark.usefixtures("router")]
 
 PUBLIC = "203.0.113.7"
 

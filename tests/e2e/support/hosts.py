@@ -22,7 +22,6 @@ from e2e.support.waiting import seconds_until
 
 INSIDE = "--inside"
 FOLDER = Path("/run/mesh")
-GOSSIP_PROTOCOLS = os.environ.get("GOSSIP_PROTOCOLS", "chitchat").split()
 
 # Most polls start a command on a host, and most waits include a failure detection.
 wait = partial(seconds_until, seconds=60, interval=0.3)
@@ -135,7 +134,7 @@ def as_router(qmesh: Path = QMESH) -> Iterator[None]:
 
 
 def run_scenarios(*scenarios: Callable[[], None]) -> None:
-    """The main function of `PROGRAM QMESH [SCENARIO...]`. Each scenario runs once per gossip protocol, at the same time."""
+    """The main function of `PROGRAM QMESH [SCENARIO...]`."""
     named = {scenario.__name__: scenario for scenario in scenarios}
     if sys.argv[1] == INSIDE:
         with as_router(Path(sys.argv[2])):
@@ -145,10 +144,7 @@ def run_scenarios(*scenarios: Callable[[], None]) -> None:
     failed = []
     for name in sys.argv[2:] or named:
         command = isolated(sys.executable, *program, INSIDE, sys.argv[1], name)
-        running = {
-            protocol: subprocess.Popen(command, env=os.environ | {"QMESH_GOSSIP": protocol})
-            for protocol in GOSSIP_PROTOCOLS
-        }
-        failed += [f"{name} ({protocol})" for protocol, process in running.items() if process.wait() != 0]
+        if subprocess.call(command) != 0:
+            failed.append(name)
     if failed:
         sys.exit(f"scenarios that failed: {', '.join(failed)}")

@@ -10,22 +10,22 @@ use plotters::{
     prelude::*,
 };
 
-use super::{Figures, PROTOCOLS, Preset, Shape};
+use super::{Figures, Preset};
 
 const SIZE: (u32, u32) = (960, 440);
 
-const LEGEND_HEIGHT: u32 = 56;
+const LEGEND_HEIGHT: u32 = 28;
 
 const LABELS: (&str, u32) = ("sans-serif", 15);
 
-/// One colour for each preset. The protocols differ in the width of their lines.
+/// One colour for each preset.
 const COLOURS: [RGBColor; 3] = [RGBColor(31, 119, 180), RGBColor(230, 126, 34), RGBColor(44, 140, 60)];
 
-const WIDTHS: [u32; 2] = [1, 3];
+const LINE_WIDTH: u32 = 2;
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// One line in each of the two charts: the figures of one protocol with one preset.
+/// One line in each of the two charts: the figures of one preset.
 struct Line<'a> {
     label: String,
     style: ShapeStyle,
@@ -55,17 +55,14 @@ pub fn chart(all: &[Figures], path: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Groups the figures by protocol and preset.
+/// Groups the figures by preset.
 fn lines(all: &[Figures]) -> Vec<Line<'_>> {
     let mut lines = Vec::new();
-    for ((protocol, name), width) in PROTOCOLS.into_iter().zip(WIDTHS) {
-        for (preset, colour) in Preset::ALL.into_iter().zip(COLOURS) {
-            let is_on_line = |shape: Shape| (shape.protocol, shape.preset) == (protocol, preset);
-            let figures: Vec<_> = all.iter().filter(|figures| is_on_line(figures.shape)).collect();
-            if let Some(first) = figures.first() {
-                let label = format!("{name}, {} ms", first.interval_ms);
-                lines.push(Line { label, style: colour.stroke_width(width), figures });
-            }
+    for (preset, colour) in Preset::ALL.into_iter().zip(COLOURS) {
+        let figures: Vec<_> = all.iter().filter(|figures| figures.shape.preset == preset).collect();
+        if let Some(first) = figures.first() {
+            let label = format!("{}, {} ms", preset.name(), first.interval_ms);
+            lines.push(Line { label, style: colour.stroke_width(LINE_WIDTH), figures });
         }
     }
     lines
@@ -105,9 +102,9 @@ where
     Ok(())
 }
 
-/// Draws the legend, with three entries per row.
+/// Draws the legend in one row.
 fn legend(area: &Area<'_>, lines: &[Line<'_>]) -> anyhow::Result<()> {
-    for (line, cell) in lines.iter().zip(area.split_evenly((WIDTHS.len(), COLOURS.len()))) {
+    for (line, cell) in lines.iter().zip(area.split_evenly((1, COLOURS.len()))) {
         cell.draw(&PathElement::new([(60, 10), (90, 10)], line.style))?;
         cell.draw(&Text::new(line.label.clone(), (100, 3), LABELS))?;
     }

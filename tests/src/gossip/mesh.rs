@@ -81,8 +81,7 @@ impl GossipMesh {
         let name = format!("node-{}", self.ids.len());
         let credentials = self.identity.credentials(&name)?;
         let id = credentials.id();
-        let carrier =
-            Arc::new(Link { from: id, protocol: self.config.protocol, network: Arc::clone(&self.network) });
+        let carrier = Arc::new(Link { from: id, network: Arc::clone(&self.network) });
         // As in the runtime, the incarnation is the time of the start in milliseconds.
         let incarnation = u64::try_from(self.created_at.elapsed().as_millis())? + 1;
         let map =

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh_discovery::{Carrier, FULL_MESH_MAX, GopherMap, Protocol, SESSION_IDLE_TIMEOUT, neighbours};
+use qmesh_discovery::{Carrier, FULL_MESH_MAX, GopherMap, SESSION_IDLE_TIMEOUT, neighbours};
 use qmesh_transport::NodeId;
 use tokio::{
     sync::Notify,
@@ -54,7 +54,6 @@ struct Message {
 /// The connection of one node to the network.
 pub(super) struct Link {
     pub(super) from: NodeId,
-    pub(super) protocol: Protocol,
     pub(super) network: Arc<Network>,
 }
 
@@ -146,7 +145,7 @@ impl Carrier for Link {
     fn send(&self, to: NodeId, bytes: Bytes) {
         let mut sessions = self.network.sessions.lock();
         let Some(session) = sessions.get_mut(&self.from).and_then(|peers| peers.get_mut(&to)) else { return };
-        let bytes = session.channel.carry(bytes, self.protocol, &mut self.network.traffic.lock());
+        let bytes = session.channel.carry(bytes, &mut self.network.traffic.lock());
         let arrives_at = Instant::now() + DELAY;
         self.network.queue.lock().push_back(Message { arrives_at, from: self.from, to, bytes });
         self.network.queued.notify_one();

@@ -2,14 +2,13 @@
 
 use comfy_table::{CellAlignment, Table, presets::ASCII_MARKDOWN};
 
-use super::{Figures, protocol_name, traffic::TYPES};
+use super::{Figures, traffic::TYPES};
 
 /// A table with one line for each mesh.
 #[must_use]
 pub fn table(all: &[Figures]) -> String {
     let mut table = Table::new();
     table.load_style(ASCII_MARKDOWN).set_header([
-        "protocol",
         "interval",
         "nodes",
         "KB/s per node",
@@ -30,7 +29,6 @@ pub fn table(all: &[Figures]) -> String {
     }
     for figures in all {
         table.add_row([
-            protocol_name(figures.shape.protocol).to_owned(),
             format!("{} ms", figures.interval_ms),
             figures.shape.nodes.to_string(),
             format!("{:.2}", figures.bytes_per_node_s / 1e3),

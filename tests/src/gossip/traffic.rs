@@ -3,10 +3,10 @@
 use std::ops::Sub;
 
 use bytes::Bytes;
-use qmesh_discovery::{Compressor, Decompressor, Protocol};
+use qmesh_discovery::{Compressor, Decompressor};
 use tokio::time::Instant;
 
-/// The names of the types that are counted. All of the pulses' messages are `other`, as are probes.
+/// The names of the types that are counted. Probes are `other`.
 pub(super) const TYPES: [&str; 4] = ["roll calls", "lists", "exchanges", "other"];
 
 /// One direction of a session.
@@ -25,7 +25,7 @@ pub(super) struct Traffic {
 
 impl Channel {
     /// Returns the message as the receiver decodes it.
-    pub(super) fn carry(&mut self, message: Bytes, protocol: Protocol, traffic: &mut Traffic) -> Bytes {
+    pub(super) fn carry(&mut self, message: Bytes, traffic: &mut Traffic) -> Bytes {
         let now = Instant::now();
         let index = type_of(&message);
         traffic.plain[index] += message.len() as u64;
@@ -36,8 +36,7 @@ impl Channel {
         if self.compressor.reset_at().is_some_and(|reset_at| reset_at <= now) {
             send(self.compressor.reset());
         }
-        let payload =
-            if protocol == Protocol::Chitchat { self.compressor.compress(message, now) } else { message };
+        let payload = self.compressor.compress(message, now);
         send(payload).expect("the payload is a message")
     }
 }
@@ -49,8 +48,7 @@ fn type_of(message: &[u8]) -> usize {
         [0x53, 0xb0, 0, 64, ..] if message.len() == PROBE_BYTES => 3,
         [0x53, 0xb0, 0, 64, ..] if message[13..15] == [0, 0] => 0,
         [0x53, 0xb0, 0, 64, ..] => 1,
-        [0x53, 0xb0, ..] => 2,
-        _ => 3,
+        _ => 2,
     }
 }
 

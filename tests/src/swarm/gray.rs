@@ -19,7 +19,7 @@ mod service;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use qmesh::testing::{Mesh, MeshBuilder};
+use qmesh::testing::Mesh;
 use tokio::time::sleep;
 
 use self::{
@@ -45,9 +45,9 @@ pub(super) struct GrayResult {
 
 /// Runs the episodes of a seed, one after the other. An episode is a set of faults that start and end
 /// together.
-pub(super) async fn run(seed: u64, builder: MeshBuilder) -> GrayResult {
+pub(super) async fn run(seed: u64) -> GrayResult {
     let (scenario, store) = (Scenario::draw(seed), Store::default());
-    let mesh = start(&scenario, &store, builder).await;
+    let mesh = start(&scenario, &store).await;
     mesh.log().note(format!("{scenario:?}"));
     sleep(WARM_UP).await;
     let mut result = GrayResult::default();
@@ -69,9 +69,9 @@ pub(super) async fn run(seed: u64, builder: MeshBuilder) -> GrayResult {
     result
 }
 
-async fn start(scenario: &Scenario, store: &Store, builder: MeshBuilder) -> Mesh {
+async fn start(scenario: &Scenario, store: &Store) -> Mesh {
     let (instances, work, store) = (scenario.instances.clone(), scenario.work, store.clone());
-    let builder = builder.nodes(scenario.nodes).seed_nodes(1).seed(scenario.seed);
+    let builder = Mesh::builder().nodes(scenario.nodes).seed_nodes(1).seed(scenario.seed);
     let builder = builder.config(scenario.preset.config()).link(scenario.link);
     // `furnish` configures each node whenever it starts. `site` identifies the node across restarts.
     let builder = builder.furnish(move |site, node| {

@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
-use qmesh::testing::{Link, Mesh, MeshBuilder};
+use qmesh::testing::{Link, Mesh};
 use qmesh_services::mailbox::{MailboxService, Mailboxes};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
@@ -52,9 +52,9 @@ struct Cluster {
 }
 
 /// Runs the episodes of a seed, one after the other. An episode is one handover with one fault.
-pub(super) async fn run(seed: u64, builder: MeshBuilder) -> MailboxResult {
+pub(super) async fn run(seed: u64) -> MailboxResult {
     let mut rng = StdRng::seed_from_u64(seed ^ 0x3A11);
-    let cluster = Cluster::start(seed, builder, &mut rng).await;
+    let cluster = Cluster::start(seed, &mut rng).await;
     let (mut result, unauthorized) = (MailboxResult::default(), Mailboxes::new(&cluster.mesh.node(1)));
     let episodes = async {
         for _ in 0..EPISODES {
@@ -78,7 +78,7 @@ pub(super) async fn run(seed: u64, builder: MeshBuilder) -> MailboxResult {
 }
 
 impl Cluster {
-    async fn start(seed: u64, builder: MeshBuilder, rng: &mut StdRng) -> Self {
+    async fn start(seed: u64, rng: &mut StdRng) -> Self {
         let mut millis = |most| Duration::from_millis(rng.random_range(1..=most));
         let disks = Vec::from_iter((0..6).map(|number| Disk::new(number, millis(10))));
         let link = Link { delay: millis(10), ..Link::default() };
@@ -86,7 +86,7 @@ impl Cluster {
         let members = Arc::new(Mutex::new(members));
         let (stores, serving) = (disks.clone(), Arc::clone(&members));
         // `furnish` configures each node whenever it starts. `site` identifies the node across restarts.
-        let mesh = builder.nodes(6).seed_nodes(2).seed(seed).link(link).furnish(move |site, node| {
+        let mesh = Mesh::builder().nodes(6).seed_nodes(2).seed(seed).link(link).furnish(move |site, node| {
             let service = MailboxService::new(stores[site.number()].clone()).owners("node/node-0", "*");
             // Allow many delivery attempts: kills use them up, and the check does not track dead letters.
             let service =

@@ -12,8 +12,6 @@ mod commands;
 mod knowledge;
 mod world;
 
-use qmesh::testing::MeshBuilder;
-
 use self::world::World;
 
 /// Number of the operator's actions in a run.
@@ -27,8 +25,8 @@ pub(super) struct OperatorResult {
     pub(super) violations: Vec<String>,
 }
 
-pub(super) async fn run(seed: u64, builder: MeshBuilder) -> OperatorResult {
-    let mut world = World::start(seed, builder).await;
+pub(super) async fn run(seed: u64) -> OperatorResult {
+    let mut world = World::start(seed).await;
     world.begin().await;
     let mut violations = Vec::new();
     for _ in 0..ACTIONS {

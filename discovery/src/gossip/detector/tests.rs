@@ -198,7 +198,7 @@ fn a_rolling_restart_delays_no_verdict() {
     for new in (1_000..1_048).map(id) {
         for node in 0..5 {
             mesh.input(node, |detector, now| {
-                detector.register(Registration { id: new, generation: 1, answers_roll_calls: true }, now);
+                detector.register(new, 1, now);
                 detector.heard(new, now, now);
                 detector.remove(new);
             });
@@ -309,25 +309,6 @@ fn a_node_whose_only_peer_leaves_is_declared_dead() {
     mesh.leave(2);
     mesh.run(6 * SECOND);
     mesh.assert_dead([1, 2]);
-}
-
-#[test]
-fn a_node_behind_the_last_older_node_is_declared_dead_after_it() {
-    let config = Config::lan();
-    let mut mesh = Mesh::new(&config, 10);
-    mesh.firewall(1, 0);
-    mesh.stop([0, 1]);
-    let older = Registration { id: id(0), generation: 2, answers_roll_calls: false };
-    (2..10).for_each(|node| mesh.input(node, |detector, now| detector.register(older, now)));
-    // The last heartbeats of node 1 are still spreading while node 0 is overdue.
-    for _ in 0..13 {
-        for (node, other) in (2..10).flat_map(|node| (1..10).map(move |other| (node, other))) {
-            mesh.input(node, |detector, now| _ = detector.members.record_heartbeat(id(other), now));
-        }
-        mesh.run(config.interval);
-    }
-    mesh.run(16 * SECOND);
-    mesh.assert_dead([0, 1]);
 }
 
 #[test]
@@ -454,31 +435,6 @@ fn a_short_pause_after_a_flood_of_roll_calls_is_no_death() {
         mesh.run(10 * SECOND);
         assert_eq!(mesh.roll_calls(3), roll_calls, "the roll calls have stopped");
     }
-}
-
-#[test]
-fn a_mixed_mesh_trusts_heartbeats_and_sends_older_nodes_nothing() {
-    let (config, mut now) = (Config::lan(), Instant::now());
-    let mut detector = Detector::new(id(0), &config, now);
-    // Node 2 is reachable only through node 1, which runs an older version.
-    for (node, answers_roll_calls) in [(1, false), (2, true)] {
-        detector.register(Registration { id: id(node), generation: 1, answers_roll_calls }, now);
-    }
-    detector.greet(id(1), now);
-    let mut run = |time: Duration, heartbeats: Option<&[NodeId]>| {
-        let (end, mut changes) = (now + time, Vec::new());
-        while now < end {
-            now += config.interval / 2;
-            heartbeats.inspect(|heartbeats| detector.received_digest(id(1), heartbeats, now));
-            let cx = Context { now, view: 1, extra_delay: Duration::ZERO, reaches: &|peer| peer == id(1) };
-            assert!(detector.poll(&cx).messages.is_empty());
-            changes.extend(detector.take_change().map(|alive| alive.len()));
-        }
-        (changes, detector.is_mixed())
-    };
-    assert_eq!(run(config.dead_grace, Some(&[id(1), id(2)])), (vec![1, 2], true));
-    assert_eq!(run(7 * SECOND, Some(&[id(1)])), (vec![1], true));
-    assert_eq!(run(8 * SECOND, None), (vec![0], false));
 }
 
 size::also_in_full!(departures_cause_roll_calls_only_if_a_node_is_not_probed_and_then_few);

@@ -288,8 +288,10 @@ fn only_an_increasing_heartbeat_proves_liveness() {
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let peer = sealed.record.id;
     fixture.ack(delta_for(&sealed));
-    let mut report_heartbeat =
-        |heartbeat| fixture.check_message(syn(vec![entry(peer, 5, heartbeat)])).heartbeats == [peer];
+    let mut report_heartbeat = |heartbeat| {
+        fixture.check_message(syn(vec![entry(peer, 5, heartbeat)]));
+        fixture.filter.nodes[&peer].runs[&5].heard_at.is_some()
+    };
     assert_eq!([9, 9, 9, 8].map(&mut report_heartbeat), [false; 4]);
     assert!(report_heartbeat(10));
     assert!(fixture.filter.heard_directly_at().is_empty(), "another node reported the heartbeat");
@@ -301,8 +303,9 @@ fn a_senders_own_first_heartbeat_proves_liveness() {
     let peer = fixture.credentials("peer").id();
     let mut report_heartbeat = |heartbeat| {
         let now = now();
-        let filtered = fixture.filter.check_message(peer, syn(vec![entry(peer, 5, heartbeat)]), now);
-        [filtered.heartbeats == [peer], fixture.filter.heard_directly_at().get(&peer) == Some(&now.instant)]
+        fixture.filter.check_message(peer, syn(vec![entry(peer, 5, heartbeat)]), now);
+        let heard_at = fixture.filter.nodes[&peer].runs[&5].heard_at;
+        [heard_at == Some(now.instant), fixture.filter.heard_directly_at().get(&peer) == Some(&now.instant)]
     };
     assert_eq!([7, 7, 6, 8].map(&mut report_heartbeat), [[true; 2], [false; 2], [false; 2], [true; 2]]);
 }

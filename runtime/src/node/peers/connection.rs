@@ -97,9 +97,6 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
             ConnectionEnd::ClosedIdle => {
                 peer.clear_idle_session();
                 node.invalidate_routes();
-                // `part` notifies `GopherMap`, the gossip component, that the session was closed on purpose
-                // and was not lost.
-                node.gopher_map().part(peer.id());
             }
             ConnectionEnd::ClosedForAnother(why) => peer.clear_session(&why),
             ConnectionEnd::Lost(why) => {

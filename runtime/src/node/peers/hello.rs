@@ -6,7 +6,6 @@
 use std::{sync::Arc, time::Duration};
 
 use prost::Message;
-use qmesh_discovery::Protocol as GossipProtocol;
 use qmesh_transport::{Channel, ChannelWriter, CloseCode, Credentials, NodeId, Role, Session};
 use tokio::time::timeout;
 
@@ -26,8 +25,10 @@ use crate::{
 /// channel.
 pub(crate) const FIRST_FRAME_MAX: usize = 128 * 1024;
 
-/// The prefix of the feature that names the node's gossip protocol.
-const GOSSIP: &str = "gossip/";
+/// The gossip protocol of every node. 0.1.4 checks this; remove with 0.1.6.
+const CHITCHAT: &str = "gossip/chitchat";
+/// The other gossip protocol of 0.1.4, whose nodes are refused; remove with 0.1.6.
+const PULSES: &str = "gossip/pulse";
 /// A node with this feature issues certificates on request. When followed by a slash and an id, the feature
 /// names the signing key. 0.1.4 needs both forms.
 const ISSUES: &str = "issues";
@@ -55,8 +56,8 @@ pub(crate) struct LocalHello<'a> {
     pub(crate) dial: u64,
     /// The sessions with the peer that this node has lost.
     pub(crate) lost: LostDials,
-    /// `None` for a control client.
-    pub(crate) gossip: Option<GossipProtocol>,
+    /// False for a control client.
+    pub(crate) is_node: bool,
     /// The id of the key with which this node issues certificates. `None` if the node has no CA.
     pub(crate) issues: Option<NodeId>,
     pub(crate) timeout: Duration,
@@ -169,7 +170,7 @@ async fn read_hello(frames: &mut Frames) -> Result<Hello, HelloError> {
 
 /// Builds the hello message. `refused` is the reason for refusing the session, or empty.
 pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
-    let features = |protocol| [format!("{GOSSIP}{protocol}")].into_iter().chain(BASELINE.map(str::to_owned));
+    let of_nodes = [CHITCHAT].into_iter().chain(BASELINE).filter(|_| own.is_node).map(str::to_owned);
     let issues = own.issues.into_iter().flat_map(|signer| [ISSUES.to_owned(), format!("{ISSUES}/{signer}")]);
     Hello {
         protocol: PROTOCOL,
@@ -177,7 +178,7 @@ pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
         name: own.credentials.name().to_owned(),
         incarnation: own.incarnation,
         codecs: Codec::ALL.map(|codec| codec.name().to_owned()).to_vec(),
-        features: own.gossip.into_iter().flat_map(features).chain(issues).collect(),
+        features: of_nodes.chain(issues).collect(),
         refused,
         dial: own.dial,
         lost: own.lost.ours,
@@ -199,15 +200,13 @@ fn check(own: LocalHello<'_>, their_role: Role, theirs: &Hello) -> Result<(), St
     if mesh != own.credentials.mesh() {
         return Err(format!("{name} belongs to mesh `{mesh}`, not `{}`", own.credentials.mesh()));
     }
-    let their_protocol = theirs.features.iter().find_map(|feature| feature.strip_prefix(GOSSIP));
-    if let (Some(own), Some(their_protocol)) = (own.gossip, their_protocol)
-        && their_protocol != own.to_string()
-    {
+    let is_announced = |feature: &str| theirs.features.iter().any(|announced| announced == feature);
+    if is_announced(PULSES) {
         return Err(format!(
-            "{name} gossips with {their_protocol}, {own_name} with {own}; all nodes of a mesh must use the same protocol"
+            "{name} gossips by pulses, which {own_name} does not support; restart all nodes with \
+             `--gossip chitchat` while they still run 0.1.4, and then upgrade them"
         ));
     }
-    let is_announced = |feature: &str| theirs.features.iter().any(|announced| announced == feature);
     if their_role == Role::Node && !BASELINE.into_iter().all(is_announced) {
         return Err(format!(
             "{name} runs a version of qmesh before 0.1.4, which {own_name} does not support; run 0.1.4 on all nodes first"
@@ -235,37 +234,4 @@ fn greeted_session(
 
 fn protocol_error(error: impl std::fmt::Display) -> HelloError {
     HelloError::Protocol(error.to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use qmesh_transport::{Authority, Identity};
-
-    use super::*;
-
-    #[test]
-    fn a_different_gossip_protocol_is_rejected_for_nodes_but_not_for_clients() {
-        let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
-        let (one, other) = (identity.credentials("one").unwrap(), identity.credentials("other").unwrap());
-        let timeout = Duration::ZERO;
-        let own = |credentials, gossip| LocalHello {
-            credentials,
-            incarnation: 1,
-            dial: 0,
-            lost: LostDials::default(),
-            gossip,
-            issues: None,
-            timeout,
-        };
-        let (chitchat, pulse) = (Some(GossipProtocol::Chitchat), Some(GossipProtocol::Pulse));
-        let check_pair =
-            |ours, theirs| check(own(&one, ours), Role::Client, &hello(own(&other, theirs), String::new()));
-        assert_eq!(
-            check_pair(chitchat, pulse).unwrap_err(),
-            "other gossips with pulse, one with chitchat; all nodes of a mesh must use the same protocol"
-        );
-        for (ours, theirs) in [(chitchat, chitchat), (pulse, pulse), (pulse, None), (None, chitchat)] {
-            assert_eq!(check_pair(ours, theirs), Ok(()));
-        }
-    }
 }

@@ -58,7 +58,7 @@ fn every_message_is_delivered_or_counted_as_dropped() {
             let topics_by_node = Arc::<Mutex<BTreeMap<usize, Topics>>>::default();
             let created = Arc::clone(&topics_by_node);
             // `furnish` configures each node. Every node serves topics.
-            let mesh = Mesh::builder().nodes(STEADY + 1).seed_and_gossip(seed).furnish(move |site, node| {
+            let mesh = Mesh::builder().nodes(STEADY + 1).seed(seed).furnish(move |site, node| {
                 let topics = Topics::new();
                 created.lock().insert(site.number(), topics.clone());
                 node.serve(topics.server())

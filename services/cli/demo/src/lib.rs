@@ -38,7 +38,6 @@ pub use self::logs::{AboveBars, LOG_FILTER};
 use anyhow::Context as _;
 use indicatif::MultiProgress;
 use qmesh::__cli::{
-    hosting::GossipArgs,
     identity::DataDir,
     parse::durations,
     signals::{INTERRUPTED, Signals},
@@ -85,8 +84,6 @@ pub struct Args {
     /// commands.
     #[arg(long)]
     stay: bool,
-    #[command(flatten)]
-    gossip: GossipArgs,
     /// The progress bars.
     #[arg(skip)]
     pub bars: MultiProgress,
@@ -256,18 +253,13 @@ impl FinishedRun {
 /// Starts the workers, and the node that calls them.
 async fn start_nodes(data: &Path, args: &Args, input: Input, telemetry: Telemetry) -> anyhow::Result<Setup> {
     let [first, others @ ..] = WORKERS;
-    let mut processes = Processes::new(data, args.pace, args.gossip);
+    let mut processes = Processes::new(data, args.pace);
     let seed = processes.start_seed(first).await?;
     for name in others {
         processes.start(name)?;
     }
     // Use this data directory, so that the commands in `NEXT_STEPS` find the node.
-    let node = worker::node("caller", data, args.gossip)?
-        .data_dir(data)
-        .telemetry(telemetry)
-        .seed(seed)
-        .start()
-        .await?;
+    let node = worker::node("caller", data)?.data_dir(data).telemetry(telemetry).seed(seed).start().await?;
     Ok(Setup {
         node,
         processes,

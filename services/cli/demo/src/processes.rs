@@ -8,7 +8,6 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use qmesh::__cli::hosting::GossipArgs;
 use qmesh::Address;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
@@ -48,7 +47,6 @@ pub(crate) struct Processes {
     data: PathBuf,
     /// The average duration of a call, in milliseconds.
     pace: u64,
-    gossip: GossipArgs,
     /// The address of the first worker, once it listens.
     seed: Option<Address>,
     messages: mpsc::Receiver<WorkerEvent>,
@@ -58,7 +56,7 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    pub(crate) fn new(data: &Path, pace: u64, gossip: GossipArgs) -> Self {
+    pub(crate) fn new(data: &Path, pace: u64) -> Self {
         let (message_sender, messages) = mpsc::channel(MESSAGES_MAX);
         let (children, readers) = (BTreeMap::new(), JoinSet::new());
         Self {
@@ -66,7 +64,6 @@ impl Processes {
             logs: BTreeMap::new(),
             data: data.to_owned(),
             pace,
-            gossip,
             seed: None,
             messages,
             message_sender,
@@ -94,8 +91,7 @@ impl Processes {
         let mut command = Command::new(&program);
         command
             .args(["demo-worker", "--name", name, "--pace", &self.pace.to_string(), "--data"])
-            .arg(&self.data)
-            .args(["--gossip", &self.gossip.protocol().to_string()]);
+            .arg(&self.data);
         if let Some(seed) = &self.seed {
             command.args(["--seed", &seed.to_string()]);
         }

@@ -17,7 +17,6 @@ use std::{
 };
 
 use anyhow::Context as _;
-use qmesh::__cli::hosting::GossipArgs;
 use qmesh::{Telemetry, prelude::*};
 use tokio::{io::AsyncReadExt as _, time::sleep};
 use tracing::{info, instrument};
@@ -42,8 +41,6 @@ pub struct WorkerArgs {
     /// How long a call takes on average, in milliseconds.
     #[arg(long)]
     pub(crate) pace: u64,
-    #[command(flatten)]
-    pub(crate) gossip: GossipArgs,
 }
 
 /// A line on a worker's standard output.
@@ -88,7 +85,7 @@ pub async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Result<Exit
     let fault = Arc::new(AtomicU8::new(0));
     let worker = Worker { name, record, pace, fault: Arc::clone(&fault) };
     let server = CounterServer::new(move || worker.clone());
-    let mut builder = node(&args.name, &args.data, args.gossip)?.telemetry(telemetry).serve(server);
+    let mut builder = node(&args.name, &args.data)?.telemetry(telemetry).serve(server);
     if let Some(seed) = args.seed {
         builder = builder.seed(seed);
     }
@@ -105,9 +102,8 @@ pub async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Result<Exit
 
 /// A node of the demo. Each has a data directory of its own, so that nodes find each other only
 /// through the seed.
-pub(crate) fn node(name: &str, data: &Path, gossip: GossipArgs) -> anyhow::Result<qmesh::NodeBuilder> {
+pub(crate) fn node(name: &str, data: &Path) -> anyhow::Result<qmesh::NodeBuilder> {
     let mut config = Config::default();
-    config.gossip.protocol = gossip.protocol();
     config.drain_timeout = Duration::from_secs(2);
     let identity = Identity::dev(data)?;
     Ok(Node::builder(name).identity(identity).data_dir(data.join(name)).config(config))

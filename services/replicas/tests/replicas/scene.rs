@@ -16,9 +16,9 @@ pub(crate) async fn mesh(
     others: usize,
     service: ReplicaService<MemoryStore>,
 ) -> Mesh {
-    let builder = Mesh::builder().nodes(owners + others).seed(seed);
-    let builder = if seed.is_multiple_of(2) { builder.chitchat() } else { builder };
-    builder
+    Mesh::builder()
+        .nodes(owners + others)
+        .seed(seed)
         .furnish(move |site, node| if site.number() < owners { service.clone().serve(node) } else { node })
         .build()
         .await

@@ -30,7 +30,7 @@ fn seed_range() -> std::ops::Range<u64> {
 }
 
 async fn start(seed: u64, defect: Option<Defect>) -> (Arc<Mesh>, MemoryStore) {
-    let (store, mesh) = (MemoryStore::new(), Mesh::builder().nodes(SERVERS + 1).seed_and_gossip(seed));
+    let (store, mesh) = (MemoryStore::new(), Mesh::builder().nodes(SERVERS + 1).seed(seed));
     let shared = store.clone();
     let mesh = mesh.furnish(move |site, node| {
         if site.number() == SERVERS {

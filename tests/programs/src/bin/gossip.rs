@@ -12,18 +12,15 @@ use std::{
 };
 
 use anyhow::{Context as _, bail};
-use qmesh_discovery::Protocol;
-use qmesh_tests::gossip::{Figures, PROTOCOLS, Preset, Shape, chart, measure, table};
+use qmesh_tests::gossip::{Figures, Preset, Shape, chart, measure, table};
 
 const USAGE: &str = "\
 Measures what gossip costs a node and how soon all directories agree, by the number of nodes, in virtual time.
 
-    gossip [--nodes N,N] [--presets NAMES] [--protocols NAMES] [--threads N]
-           [--beside FILE] [--chart FILE] [-o json]
+    gossip [--nodes N,N] [--presets NAMES] [--threads N] [--beside FILE] [--chart FILE] [-o json]
 
   --nodes N,N        numbers of nodes to measure (default: 10,50,100,200,500)
   --presets NAMES    presets of gossip: local, lan, wan (default: all three)
-  --protocols NAMES  gossip protocols: chitchat, pulse (default: both)
   --threads N        meshes to measure at the same time (default: one per core)
   --beside FILE      also show the figures in FILE, from an earlier run with -o json
   --chart FILE       also write a chart to FILE, as SVG
@@ -34,7 +31,6 @@ Measures what gossip costs a node and how soon all directories agree, by the num
 struct Options {
     nodes: Vec<usize>,
     presets: Vec<Preset>,
-    protocols: Vec<Protocol>,
     threads: usize,
     earlier_run: Option<PathBuf>,
     chart: Option<PathBuf>,
@@ -74,11 +70,8 @@ fn main() -> anyhow::Result<()> {
 /// the options.
 fn measure_all(options: &Options) -> anyhow::Result<Vec<Figures>> {
     let mut shapes = Vec::new();
-    for protocol in &options.protocols {
-        for preset in &options.presets {
-            let shape = |nodes: &usize| Shape { protocol: *protocol, preset: *preset, nodes: *nodes };
-            shapes.extend(options.nodes.iter().map(shape));
-        }
+    for preset in &options.presets {
+        shapes.extend(options.nodes.iter().map(|nodes| Shape { preset: *preset, nodes: *nodes }));
     }
     let mut order: Vec<_> = (0..shapes.len()).collect();
     order.sort_by_key(|at| std::cmp::Reverse(shapes[*at].nodes));
@@ -105,7 +98,6 @@ impl Options {
         let mut options = Self {
             nodes: vec![10, 50, 100, 200, 500],
             presets: Preset::ALL.to_vec(),
-            protocols: PROTOCOLS.map(|(protocol, _)| protocol).to_vec(),
             threads: thread::available_parallelism().map_or(1, usize::from),
             earlier_run: None,
             chart: None,
@@ -116,7 +108,6 @@ impl Options {
             match argument.as_str() {
                 "--nodes" => options.nodes = parse_list(&value()?, nodes)?,
                 "--presets" => options.presets = parse_list(&value()?, preset)?,
-                "--protocols" => options.protocols = parse_list(&value()?, protocol)?,
                 "--threads" => options.threads = value()?.parse().context("--threads needs a number")?,
                 "--beside" => options.earlier_run = Some(value()?.into()),
                 "--chart" => options.chart = Some(value()?.into()),
@@ -137,13 +128,6 @@ fn nodes(text: &str) -> anyhow::Result<usize> {
     let nodes = text.parse().with_context(|| format!("`{text}` is not a number of nodes"))?;
     // Three nodes join and three are killed, and the remaining nodes must still be able to converge.
     if nodes < 2 { bail!("a mesh needs at least two nodes") } else { Ok(nodes) }
-}
-
-fn protocol(text: &str) -> anyhow::Result<Protocol> {
-    let known = PROTOCOLS.into_iter().find(|(_, name)| *name == text);
-    let (protocol, _) =
-        known.with_context(|| format!("`{text}` is not a protocol; use chitchat or pulse"))?;
-    Ok(protocol)
 }
 
 fn preset(text: &str) -> anyhow::Result<Preset> {

@@ -25,16 +25,14 @@ use tokio::time::Instant;
 const USAGE: &str = "\
 Runs many seeds of whole meshes under load and faults, in virtual time, with one thread per core.
 
-    swarm [--seeds N] [--first-seed N] [--operator] [--chitchat|--pulses] [-o json]
+    swarm [--seeds N] [--first-seed N] [--operator] [-o json]
     swarm --over tcp|unix|quic [--seeds N] [--first-seed N] [-o json]
-    swarm --replay N [--operator] [--chitchat|--pulses]
+    swarm --replay N [--operator]
 
   --seeds N       the number of seeds (default: 200)
   --first-seed N  the first seed; the others are the numbers after it (default: random, and printed)
   --replay N      run only this seed, and print its events
   --operator      run meshes whose operator changes the policy at random, instead of meshes under load
-  --chitchat      gossip by chitchat in all seeds (default: in the odd ones)
-  --pulses        gossip by pulses in all seeds (default: in the even ones)
   --over PATH     connect the nodes by sockets of this host, in real time; one seed at a time
   -o json         print a last line of JSON";
 
@@ -44,8 +42,6 @@ struct Options {
     seeds: u64,
     first_seed: u64,
     replay: Option<u64>,
-    /// `None` if the seed decides.
-    chitchat: Option<bool>,
     operator: bool,
     /// The transport between the nodes (`tcp`, `unix` or `quic`), or `None` for the in-memory network.
     over: Option<&'static str>,
@@ -98,15 +94,8 @@ impl Options {
     /// `None` if the user asks for help.
     fn read(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Option<Self>> {
         let first_seed = u64::from(rand::random::<u32>());
-        let mut options = Self {
-            seeds: 200,
-            first_seed,
-            replay: None,
-            chitchat: None,
-            operator: false,
-            over: None,
-            json: false,
-        };
+        let mut options =
+            Self { seeds: 200, first_seed, replay: None, operator: false, over: None, json: false };
         while let Some(argument) = arguments.next() {
             let mut number = || -> anyhow::Result<u64> {
                 let value = arguments.next().with_context(|| format!("{argument} needs a number"))?;
@@ -116,7 +105,6 @@ impl Options {
                 "--seeds" => options.seeds = number()?,
                 "--first-seed" => options.first_seed = number()?,
                 "--replay" => options.replay = Some(number()?),
-                "--chitchat" | "--pulses" => options.chitchat = Some(argument == "--chitchat"),
                 "--operator" => options.operator = true,
                 "--over" => {
                     let path = arguments.next();
@@ -135,23 +123,15 @@ impl Options {
         Ok(Some(options))
     }
 
-    fn uses_chitchat(self, seed: u64) -> bool {
-        self.chitchat.unwrap_or(seed % 2 == 1)
-    }
-
     fn simulate(self, seed: u64) -> (Run, Log) {
-        if self.operator {
-            swarm::run_operator(seed, self.uses_chitchat(seed))
-        } else {
-            swarm::run(seed, self.uses_chitchat(seed))
-        }
+        if self.operator { swarm::run_operator(seed) } else { swarm::run(seed) }
     }
 }
 
 /// Runs a seed. A panic counts as an invariant violation.
 fn run(seed: u64, options: Options) -> Run {
     let result = panic::catch_unwind(|| match options.over {
-        Some(path) => swarm::run_over(seed, path, options.uses_chitchat(seed)),
+        Some(path) => swarm::run_over(seed, path),
         None => options.simulate(seed).0,
     });
     result.unwrap_or_else(|_| Run::panicked(seed, LAST_PANIC.take()))
@@ -226,13 +206,9 @@ impl Totals {
         bar.set_message(format!("{} failed", self.failed));
         let violations = run.violations.join("\n  ");
         let mode = if options.operator { " --operator" } else { "" };
-        let gossip = if options.uses_chitchat(run.seed) { "--chitchat" } else { "--pulses" };
         bar.suspend(|| {
             eprintln!("seed {} failed:\n  {violations}", run.seed);
-            eprintln!(
-                "  to replay it: cargo run --release --bin swarm -- --replay {} {gossip}{mode}",
-                run.seed
-            );
+            eprintln!("  to replay it: cargo run --release --bin swarm -- --replay {}{mode}", run.seed);
         });
     }
 

@@ -8,10 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh::{
-    Code, Identity, Role, Status,
-    testing::{Mesh, MeshBuilder},
-};
+use qmesh::{Code, Identity, Role, Status, testing::Mesh};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 use tokio::time::sleep;
@@ -63,7 +60,7 @@ struct Instance {
 }
 
 impl World {
-    pub(super) async fn start(seed: u64, builder: MeshBuilder) -> Self {
+    pub(super) async fn start(seed: u64) -> Self {
         let (mut rng, directory) =
             (StdRng::seed_from_u64(seed), tempfile::tempdir().expect("a directory is created"));
         let hosts =
@@ -71,20 +68,21 @@ impl World {
         // In a third of the seeds, no version is broken.
         let (broken, root, shared) =
             (rng.random_range(2..=NODES), directory.path().to_owned(), Arc::clone(&hosts));
-        let builder = builder.nodes(NODES).seed_nodes(NODES).seed(seed).furnish(move |site, builder| {
-            let (node, hosts) = (site.number(), Arc::clone(&shared));
-            let builder = builder.data_dir(shared.lock().mount(node, &root)).require_policy();
-            let server = TillServer::new(move || Instance {
-                node,
-                is_broken: node == broken,
-                hosts: Arc::clone(&hosts),
+        let builder =
+            Mesh::builder().nodes(NODES).seed_nodes(NODES).seed(seed).furnish(move |site, builder| {
+                let (node, hosts) = (site.number(), Arc::clone(&shared));
+                let builder = builder.data_dir(shared.lock().mount(node, &root)).require_policy();
+                let server = TillServer::new(move || Instance {
+                    node,
+                    is_broken: node == broken,
+                    hosts: Arc::clone(&hosts),
+                });
+                if shared.lock().is_deployed[node] {
+                    builder.serve(server.version(node.max(1).to_string()))
+                } else {
+                    builder
+                }
             });
-            if shared.lock().is_deployed[node] {
-                builder.serve(server.version(node.max(1).to_string()))
-            } else {
-                builder
-            }
-        });
         let mesh = builder.build().await;
         let issued = mesh.authority().issue("stranger", Role::Client).expect("a certificate is issued");
         let identity =

@@ -73,7 +73,7 @@ impl Mesh {
         let node = |own: &NodeId| {
             let mut detector = Detector::new(*own, config, now);
             for id in ids.iter().copied().filter(|id| id != own) {
-                detector.register(Registration { id, generation: 1, answers_roll_calls: true }, now);
+                detector.register(id, 1, now);
                 detector.members.confirm(id, now);
             }
             let sessions = neighbours(*own, ids.iter().copied()).into_iter().collect();
@@ -186,7 +186,7 @@ impl Mesh {
             return;
         }
         let reaches = |peer| node.sessions.contains(&peer);
-        let cx = Context { now, view: node.view, extra_delay: Duration::ZERO, reaches: &reaches };
+        let cx = Context { now, view: node.view, reaches: &reaches };
         let Effects { messages, dials, .. } = node.detector.poll(&cx);
         assert!(node.detector.wakes_at() > now, "a poll does all work that is due");
         if let Some(alive) = node.detector.take_change() {

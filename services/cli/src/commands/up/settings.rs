@@ -28,7 +28,7 @@ const OF_ONE_NODE: [&str; 11] = [
     "console_deletes",
 ];
 /// The settings that select the mesh, so that this command's node needs them too.
-const OF_THE_MESH: [&str; 5] = ["data_dir", "gossip", "seed", "dns", "mdns"];
+const OF_THE_MESH: [&str; 4] = ["data_dir", "seed", "dns", "mdns"];
 /// The variable that names the settings file.
 const CONFIG_VARIABLE: &str = "QMESH_CONFIG";
 
@@ -51,7 +51,7 @@ pub(super) fn for_programs(settings: &Settings, args: &NodeArgs) -> anyhow::Resu
             ("console" | "console_token_file", _) => {
                 variables.insert("QMESH_CONSOLE".to_owned(), Some("false".into()));
             }
-            (key, Origin::Flag) | (key @ ("gossip" | "log_peers" | "store_registry"), _)
+            (key, Origin::Flag) | (key @ ("log_peers" | "store_registry"), _)
                 if !OF_ONE_NODE.contains(&key) =>
             {
                 variables.insert(setting.variable(), value.as_ref().map(Into::into));
