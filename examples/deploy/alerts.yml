@@ -2,12 +2,11 @@
 groups:
   - name: qmesh
     rules:
-      # A service that you remove for good fires this for a day. Older nodes only report readiness.
+      # A service that you remove for good fires this for a day.
       - alert: QmeshNoInstanceInUse
         expr: |
           group by (qmesh_service) (last_over_time(qmesh_service_ready_ratio[1d]))
           unless on (qmesh_service) qmesh_service_in_use_ratio == 1
-          unless on (qmesh_service) (qmesh_service_ready_ratio == 1 unless on (qmesh_node) qmesh_policy_number)
         for: 1m
         labels: { severity: critical }
         annotations:

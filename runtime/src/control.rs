@@ -17,7 +17,6 @@ mod logs;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod metrics;
 mod monitor;
-mod older_traces;
 pub(crate) mod policy;
 pub(crate) mod policy_change;
 mod probe;

@@ -306,25 +306,6 @@ impl Node {
         traffic::tap(self.inner(), &query).await
     }
 
-    /// Like [`tap_with`](Self::tap_with), but takes the fields of a [`TapRequest`] as arguments.
-    ///
-    /// # Errors
-    /// See [`tap_with`](Self::tap_with).
-    ///
-    /// # Cancel safety
-    /// Cancel safe.
-    #[deprecated(note = "use `tap_with`, whose arguments have names")]
-    pub async fn tap(
-        &self,
-        service: &str,
-        (after, max): (u64, u32),
-        payload: bool,
-        wait: Duration,
-    ) -> Result<Tap, Failure> {
-        let service = service.to_owned();
-        self.tap_with(TapRequest { service, after, max, payload, wait }).await
-    }
-
     /// Returns a stream of the mesh events that this node observes: first the retained events, then each new
     /// event.
     #[must_use]

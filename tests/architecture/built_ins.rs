@@ -7,14 +7,13 @@ use crate::{
     source::{FILES, root},
 };
 
-/// The files that read the reports, records and rules of released versions.
-const READERS_OF_OLDER_NODES: [&str; 2] =
-    ["runtime/src/call/released.rs", "runtime/src/control/diagnosis/older_mailboxes.rs"];
+/// The one file of the runtime that may name built-in services.
+const EXEMPT_FILE: &str = "runtime/src/call/released.rs";
 /// Words that only a built-in service needs. An actor has a mailbox too, so the singular is not among them.
 const WORDS: [&str; 7] =
     ["mailboxes", "qmesh mailbox", "dead letter", "topic", "replicas", "qmesh map", "tunnel"];
-/// The name of a reader, a released field, and a crate whose log lines are not the program's.
-const ALLOWED: [&str; 3] = ["older_mailboxes", "mailboxes_unchecked", "\"_replicas\""];
+/// A crate whose log lines are not the program's.
+const ALLOWED: &str = "\"_replicas\"";
 
 /// The names of the contracts in `services`, so that a new capability is covered without a change here.
 fn service_names() -> BTreeSet<String> {
@@ -31,13 +30,13 @@ fn the_runtime_names_no_built_in_service() {
     assert!(names.contains("mailbox.mailbox") && names.contains("replica.maps"), "{names:?}");
     let mut rule = Rule::new("a service reaches doctor and the console through `qmesh::inspect`");
     let mut check = |path: &str, number: usize, line: &str| {
-        let line = ALLOWED.iter().fold(line.to_lowercase(), |line, allowed| line.replace(allowed, ""));
+        let line = line.to_lowercase().replace(ALLOWED, "");
         for name in names.iter().map(String::as_str).chain(WORDS) {
             rule.require(!line.contains(name), || format!("{path}:{number} names {name}"));
         }
     };
     for file in FILES.iter().filter(|file| file.path.starts_with("runtime/src/") && !file.is_test_module()) {
-        if !READERS_OF_OLDER_NODES.contains(&&*file.path) {
+        if file.path != EXEMPT_FILE {
             file.code().for_each(|(number, line)| check(&file.path, number, line));
         }
     }

@@ -334,6 +334,9 @@ async fn two_partitioned_nodes_report_each_other_unreachable() {
         (about.node.as_str(), about.mesh.as_str(), &about.knows[..]),
         ("node-0", "tests", &names.map(str::to_owned)[..])
     );
+    assert_eq!(about.version, env!("CARGO_PKG_VERSION"));
+    // The `doctor` of 0.1.4 compares this field with its own.
+    assert_eq!(query_as_cli(&mesh, "node-0", json!("about")).await["about"]["version"], "0.1.0");
     assert_eq!(about.protocols, ["qmesh/1", "gossip/chitchat"]);
     assert_eq!(about.sessions.iter().map(|session| &*session.peer).collect::<Vec<_>>(), ["node-1", "node-2"]);
     assert!(

@@ -13,10 +13,9 @@ use crate::{
     console::{deletes, rates, texts::with_texts, traces},
     control::{
         inspection,
-        query::{self, Answer, Query},
+        query::{self, Answer, Query, RawAnswer},
         questions, server,
     },
-    events::Happened,
     node::NodeInner,
     report::{ActorRow, Deadlock, Outline, SpanInfo, Traffic, Waterfall, deadlocks, foldable_actors},
     telemetry::{MarkedTrace, Trace},
@@ -39,16 +38,16 @@ struct MeshTraffic {
 /// for it.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
-enum DisplayAnswer<'a> {
+enum DisplayAnswer {
     Events {
         events: Vec<Value>,
         missed: u64,
     },
-    Everywhere(BTreeMap<&'a str, Self>),
+    Everywhere(BTreeMap<String, Self>),
     #[serde(untagged)]
     WithTexts(Value),
     #[serde(untagged)]
-    Unchanged(&'a Answer),
+    Unchanged(RawAnswer),
 }
 
 /// A JSON response of the API. If the request was a call to a service, `trace` is the id of the call's trace.
@@ -68,7 +67,7 @@ pub(super) async fn answer(node: &Arc<NodeInner>, mut query: Query, allows_delet
     let caller = Caller::console(node.id());
     let Query::Call { service, method, arguments, timeout_ms, poll, key, .. } = query else {
         let answer = server::answer_to(node, &caller, query).await;
-        return DisplayAnswer::of(&answer)
+        return DisplayAnswer::of(answer)
             .map_or_else(|error| Err(error).into(), |displayed| JsonAnswer::of(&displayed));
     };
     let call = JsonCall::new(&service, &method, &arguments);
@@ -96,7 +95,7 @@ pub(super) async fn traffic(node: &Arc<NodeInner>) -> JsonAnswer {
 /// Returns the supervision tree of the node called `name`.
 pub(super) async fn tree(node: &Arc<NodeInner>, name: String) -> JsonAnswer {
     let query = Query::Of { node: name, query: Box::new(Query::Tree) };
-    match server::answer_to(node, &Caller::console(node.id()), query).await {
+    match server::answer_to(node, &Caller::console(node.id()), query).await.decode() {
         Answer::Tree(actors) => {
             let foldable = foldable_actors(&actors);
             JsonAnswer::with_texts(&json!({ "tree": ActorRow::tree(actors), "foldable": foldable }))
@@ -133,31 +132,35 @@ fn outlined(waterfall: &Waterfall) -> serde_json::Result<Value> {
     Ok(json)
 }
 
-/// Serializes an event with its message and severity. The message is stored under `text`, and again under the
-/// older key `says`.
-fn described(happened: &Happened) -> serde_json::Result<Value> {
-    let mut event = serde_json::to_value(happened.described())?;
-    event["says"] = event["text"].clone();
-    Ok(event)
-}
-
 // === impl DisplayAnswer ===
 
-impl<'a> DisplayAnswer<'a> {
-    fn of(answer: &'a Answer) -> serde_json::Result<Self> {
+impl DisplayAnswer {
+    fn of(raw: RawAnswer) -> serde_json::Result<Self> {
+        match raw.decode() {
+            Answer::Everywhere(answers) => {
+                let mut displayed = BTreeMap::new();
+                for (node, raw) in answers {
+                    displayed.insert(node, Self::of_node(&raw.decode(), raw)?);
+                }
+                Ok(Self::Everywhere(displayed))
+            }
+            answer => Self::of_node(&answer, raw),
+        }
+    }
+
+    /// `answer` is what this node can read of `raw`.
+    fn of_node(answer: &Answer, raw: RawAnswer) -> serde_json::Result<Self> {
         Ok(match answer {
             Answer::Events { events, missed } => {
-                let events = events.iter().map(described).collect::<Result<_, _>>()?;
-                Self::Events { events, missed: *missed }
+                let events = events.iter().map(|happened| serde_json::to_value(happened.described()));
+                Self::Events { events: events.collect::<Result<_, _>>()?, missed: *missed }
             }
             Answer::Nodes(_) | Answer::About(_) | Answer::Traces(_) | Answer::PolicyStatus(_) => {
-                Self::WithTexts(with_texts(answer)?)
+                Self::WithTexts(with_texts(&raw)?)
             }
-            Answer::Everywhere(answers) => {
-                let displayed = answers.iter().map(|(node, answer)| Ok((&**node, Self::of(answer)?)));
-                Self::Everywhere(displayed.collect::<serde_json::Result<_>>()?)
-            }
-            other => Self::Unchanged(other),
+            // The pages cannot read what their node cannot.
+            Answer::Unknown(_) => Self::Unchanged(RawAnswer::of(answer)),
+            _ => Self::Unchanged(raw),
         })
     }
 }
@@ -201,7 +204,7 @@ mod tests {
     use super::*;
     use crate::{
         call::{Failure, Reason},
-        events::MeshEvent,
+        events::{Happened, MeshEvent},
     };
 
     #[test]
@@ -210,16 +213,26 @@ mod tests {
         let happened =
             Happened { seq: 1, unix_ms: 2, node: "a".to_owned(), left_out: 0, internal: false, event };
         let answers = BTreeMap::from([
-            ("a".to_owned(), Answer::Events { events: vec![happened], missed: 3 }),
-            ("b".to_owned(), Answer::Unknown("left out".to_owned())),
+            ("a".to_owned(), RawAnswer::of(&Answer::Events { events: vec![happened], missed: 3 })),
+            ("b".to_owned(), RawAnswer::unknown("left out".to_owned())),
+            (
+                "c".to_owned(),
+                RawAnswer::from_json(
+                    br#"{"logs":{"records":[],"omitted":0,"has_withheld":false,"cursor":1,"later":7}}"#,
+                ),
+            ),
         ]);
-        let answer = Answer::Everywhere(answers);
-        let displayed = serde_json::to_value(DisplayAnswer::of(&answer).unwrap()).unwrap();
+        let answer = RawAnswer::of(&Answer::Everywhere(answers));
+        let displayed = serde_json::to_value(DisplayAnswer::of(answer).unwrap()).unwrap();
         let event = json!({
             "seq": 1, "unix_ms": 2, "node": "a", "event": "died", "peer": "b", "text": "b died: it stopped responding",
-            "says": "b died: it stopped responding", "severity": "warning",
+            "severity": "warning",
         });
-        let expected = json!({"everywhere": {"a": {"events": {"events": [event], "missed": 3}}, "b": {"unknown": "left out"}}});
+        let expected = json!({"everywhere": {
+            "a": {"events": {"events": [event], "missed": 3}},
+            "b": {"unknown": "left out"},
+            "c": {"logs": {"records": [], "omitted": 0, "has_withheld": false, "cursor": 1, "later": 7}},
+        }});
         assert_eq!(displayed, expected);
     }
 

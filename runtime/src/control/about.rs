@@ -55,26 +55,24 @@ impl NodeInner {
             node: self.name().to_owned(),
             id: self.id().to_string(),
             mesh: credentials.mesh().to_owned(),
-            // Released programs compare this text, and must find nothing wrong during an upgrade.
-            version: concat!(env!("CARGO_PKG_VERSION_MAJOR"), ".", env!("CARGO_PKG_VERSION_MINOR"), ".0")
-                .to_owned(),
-            release: Some(env!("CARGO_PKG_VERSION").to_owned()),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            series: "0.1.0".to_owned(),
             protocols: vec![format!("qmesh/{PROTOCOL}"), "gossip/chitchat".to_owned()],
             incarnation: self.incarnation(),
             unix_ms: self.clock().now_ms(),
             up_ms: millis(self.since().elapsed()),
             addresses: self.addresses().iter().map(Address::to_string).collect(),
             certificate_expires: unix_secs(credentials.expires_at()),
-            certificate_begins: Some(unix_secs(credentials.begins_at())),
+            certificate_begins: unix_secs(credentials.begins_at()),
             renewed_externally: self.is_renewed_externally(),
-            authority_begins: Some(unix_secs(credentials.authority_begins_at())),
+            authority_begins: unix_secs(credentials.authority_begins_at()),
             issuing_hosts: credentials.peer_identity().depends_on().map(str::to_owned).collect(),
             authority_expires: unix_secs(credentials.authority_expires_at()),
             // The time until which this node can issue certificates, or 0 if it has no CA.
-            issues_until: Some(self.issuer().map_or(0, |issuer| {
+            issues_until: self.issuer().map_or(0, |issuer| {
                 let end = issuer.authority().current().intermediate_expires_at();
                 unix_secs(end.unwrap_or_else(|| credentials.authority_expires_at()))
-            })),
+            }),
             knows,
             sessions: traffic::sessions(self),
             unreachable: self.unreachable_infos(),
@@ -91,9 +89,7 @@ impl NodeInner {
             missing: alone.map(|alone| alone.missing).unwrap_or_default(),
             restart_loops: self.restart_loops(),
             refused,
-            revocations: Some(
-                lists.map(|list| (list.authority().to_string(), list.number())).collect_by_insert(),
-            ),
+            revocations: lists.map(|list| (list.authority().to_string(), list.number())).collect_by_insert(),
             // Whether this node's own certificate is revoked. `revoke` only queries the lists.
             revoked: self.revocations().revoke(&credentials.peer_identity()),
             unserved: unserved.keys().cloned().collect(),
@@ -110,7 +106,7 @@ impl NodeInner {
             unusable_stores: self.unusable_stores(),
             rolled_back_stores: self.rolled_back_stores(),
             asynchronous_stores: self.asynchronous_stores(),
-            policy: Some(policy::of_node(self)),
+            policy: policy::of_node(self),
             lockout: self.lockout_warning(),
             dropped_packets: self.dropped_packets_warning(),
             panics: self.panic_warnings(),
@@ -121,7 +117,7 @@ impl NodeInner {
     /// Whether [`About::reason_shut_out`] has a reason. Much cheaper than building the report.
     #[cfg(all(feature = "run", feature = "telemetry"))]
     pub(crate) fn is_shut_out(&self) -> bool {
-        self.links().is_empty() && self.unreachable_infos().iter().any(|other| other.refused == Some(true))
+        self.links().is_empty() && self.unreachable_infos().iter().any(|other| other.refused)
     }
 
     /// Returns the ready services that can be inspected.
@@ -185,7 +181,8 @@ impl NodeInner {
 
     fn unreachable_infos(&self) -> Vec<UnreachableInfo> {
         let info = |peer: Option<String>, addresses: Vec<String>, DialFailure { why, kind }: DialFailure| {
-            let (silent, refused) = (kind == DialFailureKind::Silent, Some(kind == DialFailureKind::Refused));
+            let silent = kind == DialFailureKind::Silent;
+            let refused = kind == DialFailureKind::Refused;
             UnreachableInfo { peer, addresses, why, silent, refused }
         };
         let snapshot = self.snapshot();

@@ -121,18 +121,18 @@ impl Watch {
         endpoint(before) != endpoint(after)
     }
 
-    /// Reports the changes of one endpoint. If the endpoint reports no revision, for example because it runs
-    /// an older version, every attempt counts as a possible change.
+    /// Reports the changes of one endpoint. While it reports no revision, every attempt counts as a possible
+    /// change.
     async fn poll_endpoint(&self, record: Arc<NodeRecord>, mut startup_guard: Option<StartupGuard>) {
         let mut seen = None;
         loop {
             let (service, incarnation) = (self.service.clone(), record.incarnation);
             let request = RevisionQuery { service, incarnation, seen, wait_ms: LONG_POLL_MS };
-            let revision =
-                match questions::ask_with_timeout(&self.node, &record, Query::Revision(request)).await {
-                    Ok(Answer::Revision(revision)) => Some(revision),
-                    Ok(_) | Err(_) => None,
-                };
+            let answer = questions::ask_with_timeout(&self.node, &record, Query::Revision(request)).await;
+            let revision = match answer.map(|answer| answer.decode()) {
+                Ok(Answer::Revision(revision)) => Some(revision),
+                Ok(_) | Err(_) => None,
+            };
             let is_first = startup_guard.take().is_some();
             if revision.is_none() {
                 sleep(FAILURE_BACKOFF).await;

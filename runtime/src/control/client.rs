@@ -35,11 +35,9 @@ use crate::{
     call::{CallError, Failure, Metadata, Reason},
     client::{self, DynamicError, ServiceError},
     codec::Json,
-    collections::{CollectByInsert, VecMap},
     config::{Config, Limits},
     control::{
         describe,
-        older_traces::{self, OlderSearch},
         query::{Answer, Query},
     },
     description::Description,
@@ -78,8 +76,6 @@ pub struct ControlClient {
     /// The credentials that the node knows this client by.
     credentials: Credentials,
     node: String,
-    /// Whether the node has the protocol feature `search`. Without it, the node cannot even forward a search.
-    can_search: bool,
     frames: Frames,
     writer: ChannelWriter,
     last_query_id: u64,
@@ -181,14 +177,13 @@ impl ControlClient {
             timeout,
         };
         let introduced = hello::introduce(own, Arc::clone(&session)).await;
-        let GreetedSession { link, name: node, mut frames, writer } =
+        let GreetedSession { name: node, mut frames, writer, .. } =
             introduced.map_err(|error: HelloError| ControlError::Hello(error.to_string()))?;
         frames.set_limit(question_bytes_max(&Limits::default()));
         Ok(Self {
             session,
             credentials,
             node,
-            can_search: link.features.search,
             frames,
             writer,
             last_query_id: 0,
@@ -279,42 +274,15 @@ impl ControlClient {
     }
 
     /// Returns each node's retained calls that match the filter, newest first. The map has a result or a
-    /// failure for each node name. A node whose version is too old for the search has a failure.
+    /// failure for each node name.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the connected node is too old to forward the search.
+    /// [`ControlError::NoAnswer`].
     pub async fn traces(
         &mut self,
         filter: &TraceFilter,
     ) -> Result<BTreeMap<String, Result<Vec<TraceInfo>, Failure>>, ControlError> {
-        if !self.can_search {
-            return self.traces_through_older_node(filter).boxed().await;
-        }
         self.everywhere(Query::Traces(filter.clone()), REPLY_TIMEOUT, extract!(Traces)).await
-    }
-
-    /// An older node forwards only the conditions that it knows, so all nodes respond like older ones.
-    async fn traces_through_older_node(
-        &mut self,
-        filter: &TraceFilter,
-    ) -> Result<BTreeMap<String, Result<Vec<TraceInfo>, Failure>>, ControlError> {
-        let requests = older_traces::requests(filter).map_err(|too_old| self.needs_newer_node(&too_old))?;
-        let mut searches: VecMap<String, Result<OlderSearch<'_>, Failure>> = VecMap::new();
-        for request in requests {
-            let query = Query::Traces(request.clone());
-            for (node, response) in self.everywhere(query, REPLY_TIMEOUT, extract!(Traces)).await? {
-                let search = searches.entry(node).or_insert_with(|| Ok(OlderSearch::new(filter)));
-                match (search, response) {
-                    (Ok(search), Ok(calls)) => search.add(&request, calls),
-                    (search, Err(failure)) => *search = Err(failure),
-                    (Err(_), Ok(_)) => {}
-                }
-            }
-        }
-        Ok(searches
-            .into_iter()
-            .map(|(node, search)| (node, search.and_then(OlderSearch::finish)))
-            .collect_by_insert())
     }
 
     /// Returns each node's retained spans of a trace. The id may be a prefix of the 32 hexadecimal digits,
@@ -516,12 +484,7 @@ impl ControlClient {
     ) -> Result<BTreeMap<String, Result<Tap, Failure>>, ControlError> {
         let service = service.to_owned();
         let tap_query = TapQuery { service, after_of, payload, only_failed: true, ..TapQuery::default() };
-        let mut taps = self.tap_all_nodes(tap_query, reply_timeout).await?;
-        // Older nodes return all calls.
-        for tap in taps.values_mut().flatten() {
-            tap.calls.retain(|call| call.status != "ok");
-        }
-        Ok(taps)
+        self.tap_all_nodes(tap_query, reply_timeout).await
     }
 
     async fn tap_all_nodes(
@@ -568,7 +531,7 @@ impl ControlClient {
         match self.ask(&Query::Everywhere { query: Box::new(query) }, reply_timeout).await? {
             Answer::Everywhere(answers) => answers
                 .into_iter()
-                .map(|(node, answer)| Ok((node, self.extract(answer, extractor)?)))
+                .map(|(node, answer)| Ok((node, self.extract(answer.decode(), extractor)?)))
                 .collect(),
             other => Err(self.unexpected(&other)),
         }
@@ -621,10 +584,6 @@ impl ControlClient {
     async fn send(&mut self, message: Kind) -> Result<(), String> {
         let frame = framed::encode(kind::CONTROL, &Control { kind: Some(message) });
         self.writer.write_all(frame).await.map_err(|error| error.to_string())
-    }
-
-    fn needs_newer_node(&self, too_old: &Failure) -> ControlError {
-        ControlError::NoAnswer(self.node.clone(), format!("{}; connect to a newer node", too_old.detail()))
     }
 
     fn unexpected(&self, answer: &Answer) -> ControlError {

@@ -13,7 +13,6 @@ use crate::{
     },
     node::NodeInner,
     task,
-    wire::link::Link,
 };
 
 /// Maximum peers to query for a list. One is not enough, because the first peers may also have just started.
@@ -26,15 +25,6 @@ enum List {
 }
 
 impl List {
-    fn is_kept_by(self, peer: &Link) -> bool {
-        match self {
-            // The feature `questions` means that the peer supports queries from other nodes.
-            Self::DeadNodes => peer.features.questions,
-            // Both came with 0.1.4.
-            Self::AbsentStores => peer.features.search,
-        }
-    }
-
     fn query(self) -> Query {
         match self {
             Self::DeadNodes => Query::Dead,
@@ -79,9 +69,7 @@ async fn ask_peers(node: &Weak<NodeInner>, list: List) {
     let mut queried = Vec::new();
     while queried.len() < SOURCES_MAX {
         let Some(links) = node.upgrade().map(|node| node.links()) else { return };
-        let next = links
-            .into_iter()
-            .find(|link| list.is_kept_by(link) && !queried.contains(&link.session().peer().id()));
+        let next = links.into_iter().find(|link| !queried.contains(&link.session().peer().id()));
         let Some(link) = next else {
             changes.changed().await;
             continue;
@@ -92,7 +80,6 @@ async fn ask_peers(node: &Weak<NodeInner>, list: List) {
             Err(failure) => Answer::Failed(failure),
         };
         let Some(node) = node.upgrade() else { return };
-        // Older versions do not support the query for dead nodes.
         if let Err(answer) = list.merge(&node, answer) {
             tracing::debug!(target: "qmesh::runtime", ?list, ?answer, "a peer did not send its list");
         }

@@ -9,7 +9,7 @@ use crate::{
     client,
     collections::SortErased,
     control::{
-        query::{Answer, Query},
+        query::{Answer, Query, RawAnswer},
         questions,
     },
     description::{Description, MethodDescription},
@@ -22,6 +22,12 @@ use crate::{
 /// Maximum endpoints to query in turn for a description before `describe` fails.
 const DESCRIBERS_MAX: usize = 8;
 
+/// A description, and the response that it came in.
+struct Described {
+    description: Description,
+    answer: RawAnswer,
+}
+
 /// Returns the description from the local endpoint, or else from the most recently started endpoint. Starting
 /// and draining nodes are queried last. Waits for an endpoint until the timeout.
 ///
@@ -32,13 +38,28 @@ pub(crate) async fn describe(
     service: &str,
     wait_max: Duration,
 ) -> Result<Description, Failure> {
-    let description = fetch(node, service, wait_max).await?;
+    let Described { description, .. } = fetch(node, service, wait_max).await?;
+    add_to_metrics(node, service, &description);
+    Ok(description)
+}
+
+/// Like [`describe`], for a control client.
+pub(super) async fn answer(node: &Arc<NodeInner>, service: &str, wait_max: Duration) -> RawAnswer {
+    match fetch(node, service, wait_max).await {
+        Ok(Described { description, answer }) => {
+            add_to_metrics(node, service, &description);
+            answer
+        }
+        Err(failure) => RawAnswer::of(&Answer::Failed(failure)),
+    }
+}
+
+fn add_to_metrics(node: &NodeInner, service: &str, description: &Description) {
     if let Some(metrics) = node.telemetry().by_name_metrics() {
         for method in &description.methods {
             metrics.add(MethodName { service, method: &method.name });
         }
     }
-    Ok(description)
 }
 
 /// Lists the methods of a service. One that speaks no JSON, such as an HTTP service, has them only in its description.
@@ -48,7 +69,9 @@ pub(crate) async fn methods(
     wait_max: Duration,
 ) -> Result<Vec<MethodInfo>, Failure> {
     let description = match client::methods(node, service, wait_max).await {
-        Err(failure) if failure.reason() == Reason::UnknownCodec => fetch(node, service, wait_max).await?,
+        Err(failure) if failure.reason() == Reason::UnknownCodec => {
+            fetch(node, service, wait_max).await?.description
+        }
         listed => return listed,
     };
     let info = |method: MethodDescription| MethodInfo {
@@ -66,7 +89,7 @@ pub(crate) async fn methods(
     Ok(description.methods.into_iter().map(info).collect())
 }
 
-async fn fetch(node: &Arc<NodeInner>, service: &str, wait_max: Duration) -> Result<Description, Failure> {
+async fn fetch(node: &Arc<NodeInner>, service: &str, wait_max: Duration) -> Result<Described, Failure> {
     let add_service_name = |failure: Failure| failure.of(service, "");
     if node.service(service).is_none() && !node.snapshot().nodes().any(|record| offers(record, service)) {
         // `methods` is called only to wait for an endpoint as a call would, and to fail with the same
@@ -74,7 +97,9 @@ async fn fetch(node: &Arc<NodeInner>, service: &str, wait_max: Duration) -> Resu
         client::methods(node, service, wait_max).await.map_err(add_service_name)?;
     }
     if node.service(service).is_some() {
-        return extract(questions::description(node, service)).map_err(add_service_name);
+        let own = questions::description(node, service);
+        let answer = RawAnswer::of(&own);
+        return Ok(Described { description: extract(own).map_err(add_service_name)?, answer });
     }
     let snapshot = node.snapshot();
     let mut records: Vec<_> = snapshot.nodes().filter(|record| offers(record, service)).collect();
@@ -84,13 +109,9 @@ async fn fetch(node: &Arc<NodeInner>, service: &str, wait_max: Duration) -> Resu
     let mut failure = Failure::not_sent(Reason::NoEndpoint, format!("no node serves {service}"));
     for record in records.into_iter().take(DESCRIBERS_MAX) {
         let query = Query::Describe { service: service.to_owned(), timeout_ms: 0 };
-        match questions::ask_with_timeout(node, record, query).await.and_then(extract) {
-            Ok(description) => return Ok(description),
-            // The queried node is too old to describe contracts. If an earlier node failed too, keep the
-            // earlier failure, which is more informative and may be transient.
-            Err(incompatible)
-                if incompatible.reason() == Reason::Incompatible
-                    && failure.reason() != Reason::NoEndpoint => {}
+        let answer = questions::ask_with_timeout(node, record, query).await;
+        match answer.and_then(|answer| Ok(Described { description: extract(answer.decode())?, answer })) {
+            Ok(described) => return Ok(described),
             Err(other) => failure = other.at(&record.name),
         }
     }
@@ -105,31 +126,7 @@ pub(super) fn extract(answer: Answer) -> Result<Description, Failure> {
     match answer {
         Answer::Description(description) => Ok(*description),
         Answer::Failed(failure) => Err(failure),
-        Answer::Unknown(why) if why.starts_with("unknown variant `describe`") => Err(Failure::not_executed(
-            Reason::Incompatible,
-            "the node runs a version that cannot describe contracts; update qmesh there",
-        )),
         Answer::Unknown(why) => Err(Failure::not_executed(Reason::Protocol, why)),
         _ => Err(Failure::not_executed(Reason::Protocol, "the node sent an unexpected response")),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_without_the_describe_query_is_reported_as_older() {
-        #[derive(Debug, serde::Deserialize)]
-        #[serde(rename_all = "snake_case")]
-        enum OlderQuery {
-            Nodes,
-        }
-        let encoded =
-            serde_json::to_vec(&Query::Describe { service: "a.B".to_owned(), timeout_ms: 0 }).unwrap();
-        let why = serde_json::from_slice::<OlderQuery>(&encoded).unwrap_err().to_string();
-        let failure = extract(Answer::Unknown(why)).unwrap_err();
-        assert_eq!(failure.reason(), Reason::Incompatible);
-        assert!(failure.detail().contains("update qmesh there"), "{failure}");
     }
 }

@@ -1,8 +1,6 @@
 //! Diagnoses a mesh: collects the reports of all nodes, and derives findings (detected problems) from them.
 //! Collecting once is a *round*. Rounds are repeated until the findings are confirmed. The querying side
-//! evaluates the reports, so the CLI can also diagnose nodes of older versions.
-
-mod older_mailboxes;
+//! evaluates the reports.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -76,25 +74,12 @@ pub(crate) async fn diagnose<S: Source>(source: &mut S) -> Result<Diagnosis, S::
         findings = findings::confirmed(&suspected, found.clone());
         suspected = found;
     }
-    Ok(Diagnosis {
-        findings,
-        nodes: mesh_reports.by_node,
-        mailboxes_unchecked: mesh_reports.unchecked.get(older_mailboxes::SERVICE).cloned(),
-        unchecked: mesh_reports.unchecked,
-    })
+    Ok(Diagnosis { findings, nodes: mesh_reports.by_node, unchecked: mesh_reports.unchecked })
 }
 
 async fn collect_reports<S: Source>(source: &mut S) -> Result<MeshReports, S::Error> {
     let (start, mut mesh_reports) = (Instant::now(), MeshReports::default());
-    let mut answers = source.ask_all(Query::Probe).await?;
-    // Fall back to `About` for older versions, which neither support nor forward `Probe`.
-    let is_unknown = |answer: &Answer| matches!(answer, Answer::Unknown(_));
-    if answers.values().any(is_unknown) {
-        answers.retain(|_, answer| !is_unknown(answer));
-        for (node, answer) in source.ask_all(Query::About).await? {
-            answers.entry(node).or_insert(answer);
-        }
-    }
+    let answers = source.ask_all(Query::Probe).await?;
     mesh_reports.took_ms = millis(start.elapsed());
     for (node, answer) in answers {
         match answer {
@@ -103,11 +88,6 @@ async fn collect_reports<S: Source>(source: &mut S) -> Result<MeshReports, S::Er
         }
     }
     ask_services(source, &mut mesh_reports).await?;
-    if let Some(query) = older_mailboxes::query(&mesh_reports, FINDINGS_TIMEOUT_MS) {
-        let found = value::<Vec<_>>(source.ask_node(query).await?).map(|it| older_mailboxes::find(&it));
-        mesh_reports.unchecked.remove(older_mailboxes::SERVICE);
-        record(&mut mesh_reports, older_mailboxes::SERVICE.to_owned(), found);
-    }
     Ok(mesh_reports)
 }
 
@@ -132,11 +112,6 @@ async fn ask_services<S: Source>(source: &mut S, mesh_reports: &mut MeshReports)
         }
     }
     if calls.is_empty() {
-        // An older node drops the announcements from the reports that it forwards.
-        if let Answer::Unknown(_) = source.ask_node(Query::Inspected).await? {
-            let why = "the connected node is too old to ask services; connect to a newer one";
-            mesh_reports.unchecked.insert("what services report".to_owned(), why.to_owned());
-        }
         return Ok(());
     }
     let answers = match source.ask_node(Query::CallEach { calls, timeout_ms: FINDINGS_TIMEOUT_MS }).await? {
@@ -188,7 +163,7 @@ impl Source for LocalSource {
     type Error = Infallible;
 
     async fn ask_node(&mut self, query: Query) -> Result<Answer, Infallible> {
-        Ok(Box::pin(server::answer_to(&self.node, &self.caller, query)).await)
+        Ok(Box::pin(server::answer_to(&self.node, &self.caller, query)).await.decode())
     }
 
     async fn ask_all(&mut self, query: Query) -> Result<BTreeMap<String, Answer>, Infallible> {

@@ -41,9 +41,7 @@ async fn announce_each(node: Weak<NodeInner>, recorder: Arc<Recorder>) {
         let (mut by_peer, mut requests) = (recorder.take_unshared(), Vec::new());
         // A peer without a session is probably dead, and is not worth a dial.
         for link in links {
-            if let Some(traces) = by_peer.remove(link.session().peer().name())
-                && link.features.questions
-            {
+            if let Some(traces) = by_peer.remove(link.session().peer().name()) {
                 requests.push(ask(link, Query::KeepTraces(traces)).boxed());
             }
         }
@@ -51,7 +49,7 @@ async fn announce_each(node: Weak<NodeInner>, recorder: Arc<Recorder>) {
     }
 }
 
-/// The waterfall says so if a part is lost, as it is on older nodes, which do not know the query.
+/// The waterfall says so if a part is lost.
 async fn ask(link: Arc<Link>, query: Query) {
     if let Err(failure) = ask_on(&link, &query, Instant::now() + QUERY_TIMEOUT).await {
         tracing::debug!(target: "qmesh::runtime", %failure, "a peer was not asked to keep its traces");

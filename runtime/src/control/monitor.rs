@@ -4,22 +4,13 @@
 //! node knows that it failed and restarted, so that node is long-polled about the monitored run. The query
 //! identifies the run, so a stop between two polls is detected by the next poll.
 
-use std::{
-    collections::BTreeSet,
-    pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use qmesh_discovery::{Change, NodeRecord};
 use qmesh_transport::Backoff;
 use tokio::time::sleep;
 
 use crate::{
-    call::Reason,
     control::{
         query::{Answer, LifeQuery, Query, RunState},
         questions,
@@ -107,36 +98,15 @@ async fn wait_for_instance_end(
     record: &NodeRecord,
     target: Monitored,
 ) -> Ended {
-    // Set if the node that hosts the instance is too old to report that the service has stopped. The monitor
-    // must then rely on the directory instead.
-    let host_lacks_support = AtomicBool::new(false);
-    let mut by_directory = pin!(wait_for_end_in_directory(node, watched, record, &host_lacks_support));
-    let by_host = tokio::select! {
+    tokio::select! {
         biased;
-        ended = &mut by_directory => return ended,
-        ended = wait_for_end_from_host(node, watched, record) => ended,
-    };
-    if let Some(why) = by_host {
-        return Ended::proven(target, why);
+        ended = wait_for_end_in_directory(node, watched, record) => ended,
+        why = wait_for_end_from_host(node, watched, record) => Ended::proven(target, why),
     }
-    host_lacks_support.store(true, SeqCst);
-    // Check the directory once now, because the service may have stopped before the flag was set.
-    let snapshot = node.snapshot();
-    if snapshot.node(record.id).is_some_and(|current| !offers(current, &watched.service)) {
-        return Ended::proven(target, EndReason::Withdrawn);
-    }
-    watched.established.cancel();
-    by_directory.await
 }
 
-/// Waits until the incarnation in `record` ends. If `watch_services` is set, also returns when that node
-/// withdraws the service.
-async fn wait_for_end_in_directory(
-    node: &NodeInner,
-    watched: &Watched,
-    record: &NodeRecord,
-    watch_services: &AtomicBool,
-) -> Ended {
+/// Waits until the incarnation in `record` ends.
+async fn wait_for_end_in_directory(node: &NodeInner, watched: &Watched, record: &NodeRecord) -> Ended {
     let target = watched.to_monitored();
     let mut watch = node.directory().watch();
     let mut is_known = false;
@@ -153,20 +123,12 @@ async fn wait_for_end_in_directory(
         if current.incarnation != record.incarnation {
             return Ended::proven(target, EndReason::Replaced);
         }
-        if watch_services.load(SeqCst) && !offers(&current, &watched.service) {
-            return Ended::proven(target, EndReason::Withdrawn);
-        }
         is_known = true;
     }
 }
 
-/// Waits until the node that hosts the instance reports that the run of the service has ended. Returns `None`
-/// if that node's version does not support this.
-async fn wait_for_end_from_host(
-    node: &Arc<NodeInner>,
-    watched: &Watched,
-    record: &NodeRecord,
-) -> Option<EndReason> {
+/// Waits until the node that hosts the instance reports that the run of the service has ended.
+async fn wait_for_end_from_host(node: &Arc<NodeInner>, watched: &Watched, record: &NodeRecord) -> EndReason {
     let mut known_run = None;
     loop {
         match query_run_state(node, watched, record, known_run).await {
@@ -174,12 +136,11 @@ async fn wait_for_end_from_host(
                 known_run = Some(run);
                 watched.established.cancel();
             }
-            Some(RunState::Failed { why }) => return Some(EndReason::Failed(why)),
-            Some(RunState::PutAway) => return Some(EndReason::PutAway),
-            Some(RunState::Replaced) => return Some(EndReason::Replaced),
-            Some(RunState::NotServed) if known_run.is_some() => return Some(EndReason::Withdrawn),
-            Some(RunState::NotServed) => return Some(EndReason::NotThere),
-            Some(RunState::Unknown) => return None,
+            Some(RunState::Failed { why }) => return EndReason::Failed(why),
+            Some(RunState::PutAway) => return EndReason::PutAway,
+            Some(RunState::Replaced) => return EndReason::Replaced,
+            Some(RunState::NotServed) if known_run.is_some() => return EndReason::Withdrawn,
+            Some(RunState::NotServed) => return EndReason::NotThere,
             None => sleep(RETRY_BACKOFF.delay(0, node.random().next())).await,
         }
     }
@@ -196,10 +157,9 @@ async fn query_run_state(
     let callback = watched.callback.map(|id| id.0.to_be_bytes());
     let request =
         LifeQuery { service, incarnation: record.incarnation, key, callback, run, wait_ms: LONG_POLL_MS };
-    match questions::ask_with_timeout(node, record, Query::Life(request)).await {
+    let answer = questions::ask_with_timeout(node, record, Query::Life(request)).await;
+    match answer.map(|answer| answer.decode()) {
         Ok(Answer::Life(state)) => Some(state),
-        Ok(_other) => Some(RunState::Unknown),
-        Err(failure) if failure.reason() == Reason::Incompatible => Some(RunState::Unknown),
-        Err(_no_answer) => None,
+        Ok(_) | Err(_) => None,
     }
 }

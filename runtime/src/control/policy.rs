@@ -25,13 +25,11 @@ use crate::{
     time::duration::millis,
 };
 
-pub(crate) const TOO_OLD: &str = "its version of qmesh does not support policies: upgrade it";
-pub(crate) const NO_OPERATORS: &str = "its version of qmesh cannot verify the changes of operators";
 /// Maximum changes that `qmesh policy status` lists.
 const LISTED_CHANGES_MAX: usize = 16;
 
 /// Handles a client's `Query::Policy`.
-pub(super) fn for_author(node: &NodeInner, known: u64, texts: Option<u64>) -> Answer {
+pub(super) fn for_author(node: &NodeInner, texts: u64) -> Answer {
     let snapshot = node.snapshot();
     let instances = snapshot.service_names().flat_map(|service| {
         snapshot.endpoints(service).iter().filter_map(move |record| {
@@ -43,12 +41,12 @@ pub(super) fn for_author(node: &NodeInner, known: u64, texts: Option<u64>) -> An
     let knows_all = node.unresponsive_peers().iter().all(|name| dead.iter().any(|it| it.node.name == *name));
     let missing = knows_all.then(|| dead.into_iter().flat_map(|it| it.node.services).collect_by_insert());
     let mesh = MeshView { instances: instances.collect(), missing, requires_policy: node.requires_policy() };
-    Answer::Policy(Transfer { mesh, ..node.policy_state().transfer(known, texts) })
+    Answer::Policy(Transfer { mesh, ..node.policy_state().transfer(texts) })
 }
 
 /// Handles `Query::SetPolicy`.
-pub(super) fn set(node: &NodeInner, policy: &str, replaces: u64, texts: Option<u64>) -> Answer {
-    match node.policy_state().submit(node, policy, replaces, texts) {
+pub(super) fn set(node: &NodeInner, policy: &str, texts: u64) -> Answer {
+    match node.policy_state().submit(node, policy, texts) {
         Ok(()) => Answer::Accepted(true),
         Err(Rejection::Conflict) => Answer::Accepted(false),
         Err(rejection) => Answer::Failed(Failure::not_executed(Reason::Refused, rejection.to_string())),
@@ -57,7 +55,8 @@ pub(super) fn set(node: &NodeInner, policy: &str, replaces: u64, texts: Option<u
 
 /// Which policy this node has, and what `doctor` should know about it.
 pub(super) fn of_node(node: &NodeInner) -> NodePolicy {
-    let ((policy, in_force), snapshot) = (known_policy(node), node.snapshot());
+    let PolicySnapshot { report, in_force } = node.policy_state().snapshot();
+    let snapshot = node.snapshot();
     let needs_attention = |it: &CanaryStatus| match it.state {
         CanaryState::Aborted => in_force.policy.sets_share(&it.service, &it.version),
         state => state == CanaryState::Waiting,
@@ -76,19 +75,8 @@ pub(super) fn of_node(node: &NodeInner) -> NodePolicy {
         conflicts: conflicts(&in_force).map(|it| (it.number, it.by)).collect(),
         unused: versions::unused(node, &in_force),
         unmatched_splits: versions::unmatched_splits(&snapshot, &in_force),
-        ..policy
+        ..report
     }
-}
-
-fn known_policy(node: &NodeInner) -> (NodePolicy, Arc<InForce>) {
-    let PolicySnapshot { report, in_force, of_older_nodes } =
-        node.policy_state().snapshot(node.clock().now_ms());
-    let beyond_older_nodes = match of_older_nodes {
-        None => Some(format!("{NO_OPERATORS}: upgrade it, or run `qmesh policy renew` with the root key")),
-        Some(older) => versions::difference(&node.snapshot(), &in_force, &older)
-            .map(|what| format!("its version of qmesh does not follow {what}: upgrade it")),
-    };
-    (NodePolicy { beyond_older_nodes, ..report }, in_force)
 }
 
 fn conflicts(in_force: &InForce) -> impl Iterator<Item = ConflictingFile> {
@@ -100,8 +88,8 @@ fn conflicts(in_force: &InForce) -> impl Iterator<Item = ConflictingFile> {
 
 /// Handles `Query::PolicyOfNode`.
 pub(super) fn node_status(node: &NodeInner) -> NodeStatus {
-    let (policy, in_force) = known_policy(node);
-    status_under(node, policy, &in_force)
+    let PolicySnapshot { report, in_force } = node.policy_state().snapshot();
+    status_under(node, report, &in_force)
 }
 
 fn status_under(node: &NodeInner, policy: NodePolicy, in_force: &InForce) -> NodeStatus {
@@ -125,10 +113,11 @@ fn status_under(node: &NodeInner, policy: NodePolicy, in_force: &InForce) -> Nod
 
 /// Combines all nodes' answers to `Query::PolicyOfNode`.
 pub(crate) fn status(node: &NodeInner, mut answers: BTreeMap<String, Answer>) -> PolicyStatus {
-    let ((policy, in_force), now) = (known_policy(node), Instant::now());
+    let PolicySnapshot { report, in_force } = node.policy_state().snapshot();
+    let now = Instant::now();
     // The policy may have changed while the peers responded.
     if let Some(Answer::PolicyOfNode(own)) = answers.get_mut(node.name()) {
-        **own = status_under(node, policy, &in_force);
+        **own = status_under(node, report, &in_force);
     }
     let policies = answers.values().filter_map(|answer| match answer {
         Answer::PolicyOfNode(status) => Some(&status.policy),
@@ -162,10 +151,9 @@ pub(crate) fn status(node: &NodeInner, mut answers: BTreeMap<String, Answer>) ->
     for (name, answer) in answers {
         match answer {
             Answer::PolicyOfNode(own) => add_node(&mut status, name, *own, newest),
-            Answer::Failed(failure) if failure.reason() != Reason::Incompatible => {
-                status.lagging.insert(name, failure.detail().to_owned());
-            }
-            _ => drop(status.too_old.insert(name, TOO_OLD.to_owned())),
+            Answer::Failed(failure) => drop(status.lagging.insert(name, failure.detail().to_owned())),
+            Answer::Unknown(why) => drop(status.lagging.insert(name, why)),
+            _ => drop(status.lagging.insert(name, "it sent an unexpected response".to_owned())),
         }
     }
     status
@@ -183,13 +171,13 @@ fn in_use(node: &NodeInner, in_force: &InForce) -> BTreeMap<String, Vec<String>>
 
 fn add_node(status: &mut PolicyStatus, name: String, own: NodeStatus, newest: &NodePolicy) {
     let is_current = (own.policy.latest(), own.policy.digest) == (newest.latest(), newest.digest)
-        && !own.policy.is_too_old(newest);
+        && own.policy.unreadable.is_none();
     if !own.store_records.is_empty() {
         status.store_records.insert(name.clone(), own.store_records);
     }
     match own.policy.problem(newest) {
         None => status.in_force.push(name),
-        Some(why) if own.policy.is_too_old(newest) => drop(status.too_old.insert(name, why)),
+        Some(why) if own.policy.unreadable.is_some() => drop(status.too_old.insert(name, why)),
         Some(why) => drop(status.lagging.insert(name, why)),
     }
     status.busy.extend(own.busy);
@@ -199,7 +187,6 @@ fn add_node(status: &mut PolicyStatus, name: String, own: NodeStatus, newest: &N
             let ended = Some(it.state).filter(|state| *state > CanaryState::Waiting);
             (ended, it.percent, it.judge.is_some(), it.stable.calls, it.samples.len())
         };
-        // A judge of version a7e3c939 may report the previous canary under the new policy's number.
         let shown = status
             .canaries
             .iter_mut()

@@ -6,21 +6,18 @@ use crate::{
     collections::CollectByInsert,
     control::{
         diagnosis::Source,
-        policy::{NO_OPERATORS, TOO_OLD},
         query::{Answer, Query},
         questions::QUERY_TIMEOUT,
     },
     policy::{
-        Change, ChangeError, ChangeRequest, Policy, Remark, RolloutAction, SavedPolicy, Signer,
+        Change, ChangeError, ChangeRequest, Policy, Remark, SavedPolicy, Signer,
         canary::Verdicts,
-        edit::{Edit, Instance, MeshView},
-        entry::Value,
+        edit::Edit,
         in_force::InForce,
         review::Inventory,
         signed::{Text, Texts, check_right},
         state::{ORPHANED, Rejection, Transfer},
     },
-    report::policy::{CanaryState, PolicyStatus},
     time::duration::millis,
 };
 
@@ -39,8 +36,8 @@ pub(crate) async fn change<S: Source<Error: ToString>>(
     let mut ask =
         async |query| source.ask_node(query).await.map_err(|error| ChangeError::Refused(error.to_string()));
     for _ in 0..CHANGE_ATTEMPTS_MAX {
-        let Answer::Policy(known) = ask(Query::Policy { known: 0, texts: Some(0) }).await? else {
-            return Err(ChangeError::Refused(format!("the node cannot take a policy: {TOO_OLD}")));
+        let Answer::Policy(known) = ask(Query::Policy { known: 0, texts: 0 }).await? else {
+            return Err(unexpected_response());
         };
         if known.is_orphaned && !matches!(request.change, Change::Apply(_) | Change::Restore(_)) {
             return Err(ChangeError::Refused(ORPHANED.to_owned()));
@@ -65,20 +62,14 @@ pub(crate) async fn change<S: Source<Error: ToString>>(
             return Err(ChangeError::Refused(failure.detail().to_owned()));
         }
         let texts = verify(request.signer, &known, list.as_slice())?;
-        let mut older_status = None;
-        if known.texts.is_none()
-            && let Answer::PolicyStatus(status) = ask(Query::PolicyStatus).await?
-        {
-            older_status = Some(*status);
-        }
-        let Some((number, policy)) = sign(request, &known, &texts, older_status.as_ref(), now_ms)? else {
+        let Some((number, policy)) = sign(request, &known, &texts, now_ms)? else {
             return Ok(None);
         };
         match ask(Query::SetPolicy { policy, replaces: known.digest, texts: known.texts }).await? {
             Answer::Accepted(true) => return Ok(Some(number)),
             Answer::Accepted(false) => {}
             Answer::Failed(failure) => return Err(ChangeError::Refused(failure.detail().to_owned())),
-            _ => return Err(ChangeError::Refused("the node sent an unexpected response".to_owned())),
+            _ => return Err(unexpected_response()),
         }
     }
     Err(ChangeError::Refused(Rejection::Conflict.to_string()))
@@ -90,9 +81,9 @@ pub(crate) async fn save<S: Source<Error: ToString>>(
     credentials: &Credentials,
     now_ms: u64,
 ) -> Result<Option<SavedPolicy>, ChangeError> {
-    let answer = source.ask_node(Query::Policy { known: 0, texts: Some(0) }).await;
+    let answer = source.ask_node(Query::Policy { known: 0, texts: 0 }).await;
     let Answer::Policy(known) = answer.map_err(|error| ChangeError::Refused(error.to_string()))? else {
-        return Ok(None);
+        return Err(unexpected_response());
     };
     if known.has_orphans {
         return Err(ChangeError::Refused(ORPHANED.to_owned()));
@@ -106,6 +97,10 @@ pub(crate) async fn save<S: Source<Error: ToString>>(
     let texts = Texts::of(texts);
     texts.check_readable()?;
     Ok(SavedPolicy::of(&InForce::new(texts.number(), &texts.entries, &verdicts_of(&known), now_ms)?))
+}
+
+fn unexpected_response() -> ChangeError {
+    ChangeError::Refused("the node sent an unexpected response".to_owned())
 }
 
 fn verdicts_of(known: &Transfer) -> Verdicts {
@@ -129,25 +124,16 @@ fn check_rights(ChangeRequest { signer, change, .. }: ChangeRequest<'_>) -> Resu
     }
 }
 
-/// Returns the number and the text of a change. `older_status` is set if the node has version a7e3c939.
+/// Returns the number and the text of a change.
 fn sign(
     request: ChangeRequest<'_>,
     known: &Transfer,
     texts: &Texts,
-    older_status: Option<&PolicyStatus>,
     now_ms: u64,
 ) -> Result<Option<(u64, String)>, ChangeError> {
     let verdicts = verdicts_of(known);
-    let mesh = older_status.map_or_else(|| known.mesh.clone(), view_of_older_node);
-    let force = request.force || older_status.is_some();
-    // That version does not tell the number of its file.
-    let replaces =
-        if older_status.is_some() && request.replaces == [known.number] { &[] } else { request.replaces };
-    let mut edit = Edit::new(ChangeRequest { force, replaces, ..request }, texts, &verdicts, &mesh, now_ms);
+    let mut edit = Edit::new(request, texts, &verdicts, &known.mesh, now_ms);
     edit.run()?;
-    if let Some(status) = older_status {
-        drain_excluded(&mut edit, request, status)?;
-    }
     let made = edit.made();
     match request.signer {
         Signer::Operator(_) if made.is_empty() => Ok(None),
@@ -155,17 +141,15 @@ fn sign(
             Ok(Some((edit.number, operator.sign_change(edit.number, &serde_json::to_string(&made)?))))
         }
         Signer::Root(authority) => {
-            let (number, content) = texts.checkpoint(&edit.entries, edit.excluded_instances())?;
             let is_current = |it: &Text| it.signed.authority() == authority.root_id();
-            let is_renewed = !known.has_orphans
-                && texts.others().next().is_none()
-                && texts.root().is_none_or(|it| content.lines().next() == Some(it.signed.content()));
+            let is_renewed = !known.has_orphans && texts.others().next().is_none();
             if made.is_empty()
                 && texts.iter().all(|it| is_current(it))
                 && (is_renewed || !matches!(request.change, Change::Renew))
             {
                 return Ok(None);
             }
+            let (number, content) = texts.checkpoint(&edit.entries)?;
             if content.len() > CHECKPOINT_BYTES_MAX {
                 return Err(ChangeError::TooLarge);
             }
@@ -192,53 +176,6 @@ fn verify(signer: Signer<'_>, known: &Transfer, lists: &[RevocationList]) -> Res
     let texts = Texts::of(texts);
     texts.check_readable()?;
     Ok(texts)
-}
-
-/// Version a7e3c939 tells only the instances of canaries.
-fn view_of_older_node(status: &PolicyStatus) -> MeshView {
-    let instances = status.canaries.iter().flat_map(|it| {
-        it.instances.iter().map(|node| Instance {
-            node: node.clone(),
-            service: it.service.clone(),
-            version: it.version.clone(),
-        })
-    });
-    MeshView { instances: instances.collect(), ..MeshView::default() }
-}
-
-/// Version a7e3c939 can keep a version out of use only by its line in the file, or by drains.
-fn drain_excluded(
-    edit: &mut Edit<'_>,
-    request: ChangeRequest<'_>,
-    status: &PolicyStatus,
-) -> Result<(), ChangeError> {
-    if matches!(request.signer, Signer::Operator(_)) {
-        return Err(ChangeError::Refused(format!(
-            "the node cannot take this change, so name another one: {NO_OPERATORS}"
-        )));
-    }
-    if matches!(request.change, Change::Start(_) | Change::Restore(_))
-        || matches!(request.change, Change::Rollout { action, .. } if *action != RolloutAction::Abort)
-    {
-        return Err(ChangeError::Refused(
-            "the node's version of qmesh cannot follow this command: name another node".to_owned(),
-        ));
-    }
-    let after = edit.after();
-    for instance in edit.excluded_instances() {
-        let canary = status.canaries.iter().find(|it| instance.covers(&instance.node, &it.service));
-        let Some(canary) = canary.filter(|it| !after.is_drained(&instance.node, &it.service)) else {
-            continue;
-        };
-        match (canary.state, request.change) {
-            (CanaryState::Aborted, _) if after.policy.sets_share(&canary.service, &canary.version) => {}
-            (CanaryState::Aborted, Change::Apply(_)) => {
-                return Err(ChangeError::ReleasesAbortedCanary(instance));
-            }
-            _ => edit.add(Value::Drain(instance)),
-        }
-    }
-    Ok(())
 }
 
 /// Finds the names in a policy that match nothing in the mesh, and the rules that cannot work.

@@ -9,6 +9,7 @@ use crate::{
     call::{CallError, Failure},
     client::DynamicError,
     codec::Json,
+    collections::CollectByInsert,
     description::Description,
     events::Happened,
     node::diagnostics::dead_nodes::DeadNode,
@@ -120,19 +121,21 @@ pub(crate) enum Query {
     Revoke {
         list: String,
     },
-    /// Returns the node's verdicts on canaries, and its signed traffic policy unless that has the digest `known`.
+    /// Returns the node's verdicts on canaries, and the signed texts of its traffic policy unless the sender has them.
     Policy {
+        /// 0.1.4 requires this field, but ignores its value. Remove it with 0.1.6.
+        #[serde(default)]
         known: u64,
-        /// Identifies the sender's set of texts, and replaces `known`. The author of a change sends 0.
-        texts: Option<u64>,
+        /// Identifies the sender's set of texts. The author of a change sends 0.
+        texts: u64,
     },
-    /// Submits a signed policy, which the node verifies and distributes if its current one has the digest
-    /// `replaces`.
+    /// Submits a signed policy, which the node verifies and distributes if it still has the set `texts`.
     SetPolicy {
         policy: String,
+        /// The digest of the root CA's newest text, which 0.1.4 checks too. Remove it with 0.1.6.
+        #[serde(default)]
         replaces: u64,
-        /// The set of texts that the node must have too.
-        texts: Option<u64>,
+        texts: u64,
     },
     /// Returns the node's part of the policy's status.
     PolicyOfNode,
@@ -281,9 +284,6 @@ pub(crate) enum RunState {
     Replaced,
     /// The node does not serve the service, or has no such entity.
     NotServed,
-    /// A state from a later version.
-    #[serde(other)]
-    Unknown,
 }
 
 /// Maximum duration of a long poll. After it, the node responds without new data, and the client polls again.
@@ -341,10 +341,18 @@ pub(crate) enum Answer {
         may_change: bool,
     },
     /// The responses of all nodes, by node name. Nodes with the same name are listed by name and id.
-    Everywhere(BTreeMap<String, Self>),
+    Everywhere(BTreeMap<String, RawAnswer>),
     /// The node did not understand the query.
     Unknown(String),
 }
+
+/// An [`Answer`] as its node has encoded it. Nodes forward responses in this form, so the fields and variants of a
+/// later release reach the requester.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct RawAnswer(Json);
+
+// === impl Answer ===
 
 impl Answer {
     /// The body of an `async fn` is compiled in each crate that polls it. This function keeps the large
@@ -363,6 +371,46 @@ impl From<Result<Json, DynamicError<Json>>> for Answer {
             Err(CallError::Failed(failure)) => Self::Failed(failure),
         }
     }
+}
+
+// === impl RawAnswer ===
+
+impl RawAnswer {
+    pub(crate) fn of(answer: &Answer) -> Self {
+        Json::of(answer).map_or_else(|error| Self::unknown(error.to_string()), Self)
+    }
+
+    /// Takes a peer's response. It is only checked to be JSON.
+    pub(crate) fn from_json(json: &[u8]) -> Self {
+        serde_json::from_slice(json).unwrap_or_else(|error| Self::unknown(error.to_string()))
+    }
+
+    pub(crate) fn unknown(why: String) -> Self {
+        Self(Json::of(&Answer::Unknown(why)).expect("a string can be encoded as JSON"))
+    }
+
+    /// Replaces a larger response with an error.
+    pub(crate) fn limited_to(self, bytes_max: usize) -> Self {
+        let bytes = self.as_bytes().len();
+        if bytes <= bytes_max {
+            return self;
+        }
+        Self::unknown(format!("the response of {bytes} bytes exceeds the limit of {bytes_max}: request less"))
+    }
+
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        self.0.as_str().as_bytes()
+    }
+
+    /// Returns [`Answer::Unknown`] for a response that this release cannot read.
+    pub(crate) fn decode(&self) -> Answer {
+        Answer::from_json(self.as_bytes()).unwrap_or_else(|error| Answer::Unknown(error.to_string()))
+    }
+}
+
+/// Decodes each node's response on its own, so that an unreadable one does not hide the others.
+pub(crate) fn decode_all(answers: BTreeMap<String, RawAnswer>) -> BTreeMap<String, Answer> {
+    answers.into_iter().map(|(node, answer)| (node, answer.decode())).collect_by_insert()
 }
 
 /// Converts milliseconds to a call timeout, clamped to one day.

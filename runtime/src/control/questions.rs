@@ -15,15 +15,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::{
     call::{Failure, Reason},
     control::{
-        backup_check, canaries, certificates, history, life, logs,
-        older_traces::{self, OlderSearch},
-        policy, probe,
-        query::{Answer, Query},
+        backup_check, canaries, certificates, history, life, logs, policy, probe,
+        query::{Answer, Query, RawAnswer, decode_all},
         revision, traffic,
     },
     limit::Limit,
     node::{NodeInner, peers::accept},
-    report::TraceFilter,
     supervisor::Work,
     time::duration::HumanDuration,
     wire::{
@@ -88,7 +85,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             let lists = node.revocations().lists();
             Answer::Revocations(lists.iter().map(|list| list.text().to_owned()).collect())
         }
-        Query::Policy { known, texts } => Answer::Policy(node.policy_state().transfer(known, texts)),
+        Query::Policy { texts, .. } => Answer::Policy(node.policy_state().transfer(texts)),
         Query::PolicyOfNode => Answer::PolicyOfNode(Box::new(policy::node_status(node))),
         Query::CanaryCounts(_) => Answer::Unknown("only nodes report to a canary's judge".to_owned()),
         Query::Certificates => certificates::report(node).await,
@@ -129,21 +126,8 @@ pub(super) fn description(node: &NodeInner, service: &str) -> Answer {
     }
 }
 
-/// Encodes a response as JSON of at most `bytes_max` bytes.
-pub(crate) fn encode(answer: &Answer, bytes_max: usize) -> Vec<u8> {
-    let unknown = |why: String| serde_json::to_vec(&Answer::Unknown(why)).unwrap_or_default();
-    match serde_json::to_vec(answer) {
-        Ok(encoded) if encoded.len() <= bytes_max => encoded,
-        Ok(encoded) => unknown(format!(
-            "the response of {} bytes exceeds the limit of {bytes_max}: request less",
-            encoded.len()
-        )),
-        Err(error) => unknown(error.to_string()),
-    }
-}
-
 /// Queries another node, given by name or id.
-pub(crate) async fn ask_named(node: &Arc<NodeInner>, name: &str, query: Query) -> Answer {
+pub(crate) async fn ask_named(node: &Arc<NodeInner>, name: &str, query: Query) -> RawAnswer {
     let snapshot = node.snapshot();
     let record = snapshot.nodes().find(|record| record.name == name || record.id.to_string() == name);
     let Some(record) = record else {
@@ -151,15 +135,15 @@ pub(crate) async fn ask_named(node: &Arc<NodeInner>, name: &str, query: Query) -
         if let Some(dead) = dead.find(|dead| dead.name == name || dead.id == name) {
             let silence = HumanDuration(Duration::from_millis(dead.gone_ms.unwrap_or_default()));
             let detail = format!("{} stopped responding {silence} ago", dead.name);
-            return Answer::Failed(Failure::not_sent(Reason::Unreachable, detail));
+            return RawAnswer::of(&Answer::Failed(Failure::not_sent(Reason::Unreachable, detail)));
         }
         let mut known: Vec<_> = snapshot.nodes().map(|record| record.name.as_str()).collect();
         known.sort_unstable();
         let detail = format!("there is no node {name}; known nodes: {}", known.join(", "));
-        return Answer::Failed(Failure::not_sent(Reason::NoEndpoint, detail));
+        return RawAnswer::of(&Answer::Failed(Failure::not_sent(Reason::NoEndpoint, detail)));
     };
     let answer = ask_with_timeout(node, record, query).await;
-    answer.unwrap_or_else(|failure| Answer::Failed(failure.at(&record.name)))
+    answer.unwrap_or_else(|failure| RawAnswer::of(&Answer::Failed(failure.at(&record.name))))
 }
 
 /// Queries the node of this record.
@@ -170,14 +154,18 @@ pub(super) async fn ask_with_timeout(
     node: &Arc<NodeInner>,
     record: &NodeRecord,
     query: Query,
-) -> Result<Answer, Failure> {
+) -> Result<RawAnswer, Failure> {
     let deadline = Instant::now() + QUERY_TIMEOUT + query.wait_max();
-    let answer = ask(node, record, query, deadline).await?;
-    Ok(Answer::from_json(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string())))
+    ask(node, record, query, deadline).await
+}
+
+/// Like [`gather`], for a node that reads the responses itself.
+pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap<String, Answer> {
+    decode_all(gather(node, query).await)
 }
 
 /// Queries all nodes in the directory. A node that does not respond in time is listed with the reason.
-pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap<String, Answer> {
+pub(super) async fn gather(node: &Arc<NodeInner>, query: &Query) -> BTreeMap<String, RawAnswer> {
     let snapshot = node.snapshot();
     let snapshot = &*snapshot;
     let deadline = Instant::now() + QUERY_TIMEOUT + query.wait_max();
@@ -189,13 +177,13 @@ pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap
     let (mut answers, mut bytes_left) = (BTreeMap::new(), ANSWERS_BYTES_MAX);
     while let Some((name, answer)) = responses.next().await {
         let answer = match answer {
-            Err(failure) => Answer::Failed(failure),
-            Ok(answer) if answer.len() > bytes_left => {
-                Answer::Unknown(format!("left out: all responses together exceed {ANSWERS_BYTES_MAX} bytes"))
-            }
+            Err(failure) => RawAnswer::of(&Answer::Failed(failure)),
+            Ok(answer) if answer.as_bytes().len() > bytes_left => RawAnswer::unknown(format!(
+                "left out: all responses together exceed {ANSWERS_BYTES_MAX} bytes"
+            )),
             Ok(answer) => {
-                bytes_left -= answer.len();
-                Answer::from_json(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string()))
+                bytes_left -= answer.as_bytes().len();
+                answer
             }
         };
         answers.insert(name, answer);
@@ -216,7 +204,7 @@ async fn ask_for_listing(
     record: &NodeRecord,
     query: &Query,
     deadline: Instant,
-) -> (String, Result<Bytes, Failure>) {
+) -> (String, Result<RawAnswer, Failure>) {
     let full_name = full_name(&record.name, record.id);
     let is_duplicate_name = snapshot.nodes().filter(|other| other.name == record.name).count() > 1;
     let name = (!is_duplicate_name).then_some(record.name.as_str());
@@ -233,32 +221,12 @@ async fn ask(
     record: &NodeRecord,
     query: Query,
     deadline: Instant,
-) -> Result<Bytes, Failure> {
+) -> Result<RawAnswer, Failure> {
     if record.id == node.id() {
-        return Ok(encode(&answer(node, query).await, ANSWER_BYTES_MAX).into());
+        return Ok(RawAnswer::of(&answer(node, query).await).limited_to(ANSWER_BYTES_MAX));
     }
     let link = node.peer(record.id).link(node, deadline).await?;
-    if !link.features.questions {
-        return Err(Failure::not_sent(Reason::Incompatible, "the node's version does not support queries"));
-    }
-    match (&query, link.features.search) {
-        (Query::Traces(filter), false) => search_older(&link, filter, deadline).boxed().await,
-        (Query::Logs { .. }, false) => Err(older_traces::too_old("to keep logs")),
-        (Query::History(_), false) => Err(older_traces::too_old("to keep a history")),
-        _ => ask_on(&link, &query, deadline).await,
-    }
-}
-
-/// Returns the JSON response that an older node would give if it knew the whole filter.
-async fn search_older(link: &Link, filter: &TraceFilter, deadline: Instant) -> Result<Bytes, Failure> {
-    let mut search = OlderSearch::new(filter);
-    for request in older_traces::requests(filter)? {
-        let json = ask_on(link, &Query::Traces(request.clone()), deadline).await?;
-        // The caller reports any other response.
-        let Ok(Answer::Traces(calls)) = Answer::from_json(&json) else { return Ok(json) };
-        search.add(&request, calls);
-    }
-    Ok(encode(&Answer::Traces(search.finish()?), ANSWER_BYTES_MAX).into())
+    Ok(RawAnswer::from_json(&ask_on(&link, &query, deadline).await?))
 }
 
 /// Sends a query on a link, and returns the JSON response.
@@ -326,7 +294,8 @@ pub(crate) async fn answer_peer(
             // The peer has stopped monitoring the service.
             _ = writer.stopped(), if is_monitor => return Ok(()),
         };
-        let answer = framed::raw(kind::ANSWER, &encode(&answer, ANSWER_BYTES_MAX));
+        let answer = RawAnswer::of(&answer).limited_to(ANSWER_BYTES_MAX);
+        let answer = framed::raw(kind::ANSWER, answer.as_bytes());
         // Ignore write errors and timeouts: the peer may be gone, or may not read the response.
         if let Ok(Ok(())) = timeout(QUERY_TIMEOUT, writer.write_all(answer)).await {
             drop(writer.finish());

@@ -14,7 +14,7 @@ use crate::{
     client::{self, JsonCall},
     control::{
         certificates, describe, inspection, monitor, policy,
-        query::{self, Answer, Query},
+        query::{self, Answer, Query, RawAnswer},
         questions::{self, QUERY_TIMEOUT, ask_on},
         relay,
     },
@@ -44,10 +44,10 @@ impl ControlHandler for ControlServer {
     async fn answer(&self, node: &Arc<NodeInner>, control_client: &Caller, request: Request) -> Response {
         let answer = match serde_json::from_slice(&request.query) {
             Ok(query) => answer_to(node, control_client, query).await,
-            Err(error) => Answer::Unknown(error.to_string()),
+            Err(error) => RawAnswer::unknown(error.to_string()),
         };
-        let answer = questions::encode(&answer, question_bytes_max(&node.config().limits));
-        Response { id: request.id, answer: answer.into() }
+        let answer = answer.limited_to(question_bytes_max(&node.config().limits));
+        Response { id: request.id, answer: Bytes::copy_from_slice(answer.as_bytes()) }
     }
 
     async fn answer_peer(
@@ -89,7 +89,7 @@ impl ControlHandler for ControlServer {
     }
 
     async fn fetch_policy(&self, link: &Link, own: PolicyStamp) -> Result<Transfer, Failure> {
-        let query = Query::Policy { known: own.digest, texts: Some(own.texts) };
+        let query = Query::Policy { known: 0, texts: own.texts };
         let answer = ask_on(link, &query, Instant::now() + QUERY_TIMEOUT).await?;
         match Answer::from_json(&answer) {
             Ok(Answer::Policy(transfer)) => Ok(transfer),
@@ -99,7 +99,7 @@ impl ControlHandler for ControlServer {
 
     async fn send_counts(&self, node: &Arc<NodeInner>, judge: &Arc<NodeRecord>, report: StepReport) -> bool {
         let answer = questions::ask_with_timeout(node, judge, Query::CanaryCounts(report)).await;
-        matches!(answer, Ok(Answer::Accepted(true)))
+        answer.is_ok_and(|answer| matches!(answer.decode(), Answer::Accepted(true)))
     }
 
     async fn relay(&self, node: &Arc<NodeInner>, link: &Arc<Link>) {
@@ -108,8 +108,8 @@ impl ControlHandler for ControlServer {
 }
 
 /// Responds to a control client's query.
-pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, query: Query) -> Answer {
-    match query {
+pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, query: Query) -> RawAnswer {
+    let answer = match query {
         Query::Methods { service, timeout_ms } => {
             match describe::methods(node, &service, query::timeout(timeout_ms)).await {
                 Ok(methods) => Answer::Methods(methods),
@@ -117,10 +117,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
             }
         }
         Query::Describe { service, timeout_ms } => {
-            match describe::describe(node, &service, query::timeout(timeout_ms)).await {
-                Ok(description) => Answer::Description(Box::new(description)),
-                Err(failure) => Answer::Failed(failure),
-            }
+            return describe::answer(node, &service, query::timeout(timeout_ms)).await;
         }
         Query::Call { service, method, arguments, timeout_ms, head, .. } => {
             let timeout = Some(query::timeout(timeout_ms));
@@ -141,8 +138,8 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
             Ok(()) => questions::answer(node, Query::Revocations).await,
             Err(error) => Answer::Failed(Failure::not_executed(Reason::BadArguments, error.to_string())),
         },
-        Query::Policy { known, texts } => policy::for_author(node, known, texts),
-        Query::SetPolicy { policy, replaces, texts } => policy::set(node, &policy, replaces, texts),
+        Query::Policy { texts, .. } => policy::for_author(node, texts),
+        Query::SetPolicy { policy, texts, .. } => policy::set(node, &policy, texts),
         Query::PolicyStatus => Answer::PolicyStatus(Box::new(policy::status(
             node,
             questions::everywhere(node, &Query::PolicyOfNode).await,
@@ -153,8 +150,9 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
         Query::Of { query, .. } | Query::Everywhere { query } if query.is_only_for_nodes() => {
             questions::answer(node, *query).await
         }
-        Query::Of { node: other, query } => questions::ask_named(node, &other, *query).await,
-        Query::Everywhere { query } => Answer::Everywhere(questions::everywhere(node, &query).await),
+        Query::Of { node: other, query } => return questions::ask_named(node, &other, *query).await,
+        Query::Everywhere { query } => Answer::Everywhere(questions::gather(node, &query).await),
         local_query => questions::answer(node, local_query).await,
-    }
+    };
+    RawAnswer::of(&answer)
 }

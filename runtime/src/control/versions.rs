@@ -79,30 +79,3 @@ pub(super) fn unmatched_splits(snapshot: &Snapshot, in_force: &InForce) -> Vec<S
     };
     in_force.policy.services.keys().filter(is_unmatched).cloned().collect()
 }
-
-/// Names a part of the policy that has an effect now, and that `older` lacks.
-pub(super) fn difference(snapshot: &Snapshot, in_force: &InForce, older: &InForce) -> Option<String> {
-    if in_force.policy.source != older.policy.source
-        || !in_force.conflicts.is_empty()
-        || !in_force.drained.is_subset(&older.drained)
-    {
-        return Some("concurrent changes".to_owned());
-    }
-    let differs = |service: &&String| {
-        let is_commanded = in_force.versions[*service].running().is_some_and(|it| !it.plan.is_in_file);
-        is_commanded
-            || snapshot.endpoints(service).iter().any(|record| {
-                let state = |policy: &InForce| {
-                    Placement::by_policy(policy, record, service)?;
-                    let rollout = policy
-                        .routed_canary(service)
-                        .filter(|it| record.has_version(service, &it.canary.version));
-                    Some(rollout.map(|it| {
-                        (it.progress(), policy.versions[*service].running().map(|it| it.plan.control))
-                    }))
-                };
-                state(in_force) != state(older)
-            })
-    };
-    in_force.versions.keys().find(differs).map(|service| format!("the rollouts of {service}"))
-}

@@ -352,8 +352,8 @@ impl NodeRef {
     ///
     /// To miss no change, call this first, then read, and read again after each item. Changes that occur
     /// while an item is pending are merged into it. While an endpoint cannot be watched, because it is
-    /// unreachable or runs an older version, an item arrives about once per second. Dropping the receiver
-    /// ends the watch. The stream fails when this node stops.
+    /// unreachable, an item arrives about once per second. Dropping the receiver ends the watch. The stream
+    /// fails when this node stops.
     ///
     /// # Errors
     /// This node has stopped.

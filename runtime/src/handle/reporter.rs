@@ -65,40 +65,12 @@ impl Reporter<'_> {
     }
 }
 
-// Released programs call the hidden methods.
+// === impl NodeRef ===
+
 impl NodeRef {
     /// Returns the hooks that report problems to operators, mostly through `qmesh doctor`.
     #[must_use]
     pub fn diagnostics(&self) -> Reporter<'_> {
         Reporter(self.inner())
-    }
-
-    #[doc(hidden)]
-    pub fn note_unserved(&self, service: &str) {
-        self.diagnostics().note_unserved(service);
-    }
-
-    #[doc(hidden)]
-    pub fn check_reloads(
-        &self,
-        what: impl Into<String>,
-        last_error: impl Fn() -> Option<String> + Send + Sync + 'static,
-    ) -> ReloadCheck {
-        self.diagnostics().check_reloads(what, last_error)
-    }
-
-    #[doc(hidden)]
-    pub fn add_check(&self, check: impl Fn() -> Vec<Warning> + Send + Sync + 'static) {
-        self.diagnostics().add_check(check);
-    }
-
-    #[doc(hidden)]
-    pub fn budget_alarm(&self) -> BudgetAlarm {
-        self.diagnostics().budget_alarm()
-    }
-
-    #[doc(hidden)]
-    pub fn note_unfinished(&self, what: impl Into<String>) {
-        self.diagnostics().note_unfinished(what);
     }
 }

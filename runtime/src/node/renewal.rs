@@ -202,7 +202,7 @@ impl NodeInner {
         let credentials = self.current_credentials();
         let expires = credentials.expires_at();
         let remaining = expires.duration_since(self.date()).unwrap_or_default();
-        if remaining <= CERTIFICATE.scaled_to(Some(credentials.lifetime())).warning {
+        if remaining <= CERTIFICATE.scaled_to(credentials.lifetime()).warning {
             let days = remaining.as_secs() / (24 * 60 * 60);
             self.events().emit(MeshEvent::CertificateExpires { expires: unix_secs(expires), days });
         }

@@ -91,10 +91,6 @@ pub enum ChangeError {
     /// One service cannot be undrained while its whole node is drained.
     #[error("all of {0} is drained: undrain the node, and drain single services again")]
     NodeIsDrained(String),
-    /// The connected node has an earlier version of qmesh, and the new policy would give the instances of an
-    /// aborted canary a full share of the calls.
-    #[error("{0} has the version of an aborted canary, and would get calls again: stop or drain it first")]
-    ReleasesAbortedCanary(Drained),
     /// The operator's grant lacks this right.
     #[error("the grant lacks the right `{0}`: ask for it, from `qmesh ca grant`")]
     NotGranted(Right),

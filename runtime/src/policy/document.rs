@@ -18,7 +18,7 @@ const HISTORY_BYTES_MAX: usize = 256 * 1024;
 /// Number of its predecessors that a policy file lists. It replaces all files that are older than these.
 const ANCESTORS_MAX: usize = 128;
 
-/// The first line of what the root CA signs. Version a7e3c939 reads and writes nothing else.
+/// The first line of what the root CA signs. A stored text of 0.1.2 has no other line.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Document {

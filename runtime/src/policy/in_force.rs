@@ -203,7 +203,7 @@ impl InForce {
     }
 
     /// Whether the deadline of a running canary has passed.
-    pub(crate) fn has_overdue_canary(&self, now_ms: u64) -> bool {
+    fn has_overdue_canary(&self, now_ms: u64) -> bool {
         self.versions.values().filter_map(|it| it.running()?.ends_ms()).any(|end| end <= now_ms)
     }
 

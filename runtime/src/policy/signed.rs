@@ -1,7 +1,7 @@
 //! The signed texts that carry a policy's entries. Pure.
 //!
 //! An operator signs the entries of one change. The root CA signs a checkpoint of all entries, after a [`Document`]
-//! for earlier versions of qmesh. A text is kept for as long as one of its entries holds.
+//! with the newest file. A text is kept for as long as one of its entries holds.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -17,7 +17,6 @@ use crate::{
         document::{Document, File},
         entry::{Entries, Entry, ROOT, Value},
     },
-    report::policy::Drained,
 };
 
 /// The second line of what the root CA signs.
@@ -75,7 +74,7 @@ impl Text {
             }
             Ok(Checkpoint { document_number: 0, entries })
         } else {
-            Checkpoint::read(&signed, signed.extension())
+            Checkpoint::read(&signed)
         };
         let document_number = checkpoint.as_ref().map_or(0, |it| it.document_number);
         Ok(Arc::new(Self {
@@ -85,11 +84,6 @@ impl Text {
             document_number,
             entries: checkpoint.map(Checkpoint::into_entries),
         }))
-    }
-
-    /// What version a7e3c939 makes of this text.
-    pub(crate) fn document_entries(&self) -> serde_json::Result<Entries> {
-        Ok(Entries::merge(&Checkpoint::read(&self.signed, None)?.into_entries()))
     }
 
     /// Whether this version of qmesh can obey it.
@@ -104,9 +98,9 @@ impl Text {
 }
 
 impl Checkpoint {
-    fn read(signed: &SignedPolicy, line: Option<&str>) -> serde_json::Result<Self> {
+    fn read(signed: &SignedPolicy) -> serde_json::Result<Self> {
         let Document { revisions, drained } = serde_json::from_str(signed.content())?;
-        let Some(line) = line else {
+        let Some(line) = signed.extension() else {
             let number = signed.number();
             let file =
                 (!revisions.is_empty()).then(|| File::of_document((number, digest(signed)), revisions));
@@ -188,7 +182,7 @@ impl Texts {
         self.texts.is_empty()
     }
 
-    /// The root CA's newest text. It is all that version a7e3c939 gets.
+    /// The root CA's newest text.
     pub(crate) fn root(&self) -> Option<&Text> {
         self.texts.first().map(|it| &**it).filter(|it| it.signed.grant().is_none())
     }
@@ -214,24 +208,15 @@ impl Texts {
         error.map_or(Ok(()), |error| Err(serde::de::Error::custom(error)))
     }
 
-    /// The number and the content of the checkpoint that follows these texts. Earlier versions of qmesh also treat
-    /// the `excluded` instances as drained.
-    pub(crate) fn checkpoint(
-        &self,
-        entries: &Entries,
-        excluded: Vec<Drained>,
-    ) -> serde_json::Result<(u64, String)> {
+    /// The number and the content of the checkpoint that follows these texts.
+    pub(crate) fn checkpoint(&self, entries: &Entries) -> serde_json::Result<(u64, String)> {
         let all = entries.iter().map(|it| Entry::clone(it)).collect();
         let mut checkpoint = Checkpoint { document_number: self.document_number(), entries: all };
         let revisions =
             checkpoint.files().next().map(|it| std::mem::take(&mut it.revisions)).unwrap_or_default();
         checkpoint.files().for_each(|conflicting| conflicting.revisions.truncate(1));
-        let document = Document {
-            revisions,
-            drained: entries.drained().into_iter().chain(excluded).collect_by_insert(),
-        };
-        // Those versions obey only the highest number. It follows the clock only for a new file, so that a drain
-        // through a node that has missed a file does not bring the older one back.
+        let document = Document { revisions, drained: entries.drained() };
+        // The number follows the clock only for a new file.
         let file_number = entries.files().next().map_or(0, |(entry, _)| entry.number);
         let content = [serde_json::to_string(&document)?, serde_json::to_string(&checkpoint)?].join("\n");
         Ok((self.number().saturating_add(1).max(file_number), content))

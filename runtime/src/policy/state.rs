@@ -53,8 +53,6 @@ pub(crate) struct PolicySnapshot {
     /// Which policy it is. What it means for services is left empty.
     pub(crate) report: NodePolicy,
     pub(crate) in_force: Arc<InForce>,
-    /// The policy as version a7e3c939 obeys it. `None` if it has a change that only an operator has signed.
-    pub(crate) of_older_nodes: Option<Arc<InForce>>,
 }
 
 /// The node, as its policy sees it.
@@ -91,18 +89,18 @@ impl PolicyState {
         read(known.announced)
     }
 
-    /// What this node has, for a recipient that has the root CA's text with the digest `known`, and the set `texts`.
-    pub(crate) fn transfer(&self, known: u64, texts: Option<u64>) -> Transfer {
+    /// What this node has, for a recipient that has the set `texts`.
+    pub(crate) fn transfer(&self, texts: u64) -> Transfer {
         let own = self.known.lock();
         let Stamp { number, digest, texts: id, .. } = own.announced;
-        let lacks_some = texts.map_or(digest != known, |texts| texts != id);
+        let lacks_some = texts != id;
         let text = |text: &Text| lacks_some.then(|| text.signed.text().to_owned());
         Transfer {
             number,
             digest,
             policy: own.texts.root().and_then(text),
             others: own.texts.others().filter_map(|it| text(it)).collect(),
-            texts: Some(id),
+            texts: id,
             mesh: MeshView::default(),
             verdicts: own.verdicts.values().cloned().collect(),
             has_orphans: !own.orphans.is_empty(),
@@ -111,37 +109,27 @@ impl PolicyState {
     }
 
     /// Reads the policy's number and its rules atomically, so that a status never mixes two policies.
-    pub(crate) fn snapshot(&self, now_ms: u64) -> PolicySnapshot {
-        let mut known = self.known.lock();
+    pub(crate) fn snapshot(&self) -> PolicySnapshot {
+        let known = self.known.lock();
         let report = NodePolicy {
             number: known.announced.number,
             digest: known.announced.digest,
-            texts: Some((known.texts.number(), known.texts.id())),
+            texts: (known.texts.number(), known.texts.id()),
             unreadable: known.unreadable.clone(),
             unstored: known.unstored.clone(),
             ..NodePolicy::default()
         };
-        PolicySnapshot {
-            report,
-            in_force: self.in_force(),
-            of_older_nodes: of_older_nodes(&mut known, now_ms),
-        }
+        PolicySnapshot { report, in_force: self.in_force() }
     }
 
     /// Adopts a client's change, provided that it was made from this node's policy.
-    pub(crate) fn submit(
-        &self,
-        host: &dyn Host,
-        text: &str,
-        replaces: u64,
-        texts: Option<u64>,
-    ) -> Result<(), Rejection> {
+    pub(crate) fn submit(&self, host: &dyn Host, text: &str, texts: u64) -> Result<(), Rejection> {
         let text = verify(host, text)?;
         if text.signed.grant().is_some_and(|grant| grant.revoked_at(&host.revocation_lists()).is_some()) {
             return Err(PolicySignatureError::Revoked.into());
         }
         self.update(host, |known| {
-            if known.announced.digest != replaces || texts.is_some_and(|id| id != known.announced.texts) {
+            if texts != known.announced.texts {
                 return Err(Rejection::Conflict);
             }
             known.check_submitted(&text, host.now_ms())?;
@@ -213,7 +201,7 @@ impl PolicyState {
             let mut rollouts = known.entries().rollouts();
             rollouts.extend(before.rollouts.iter().map(|(service, it)| (service.clone(), it.canary.rollout)));
             known.verdicts.retain(|rollout, _| rollouts.contains(rollout));
-            (known.announced, known.of_older_nodes) = (known.stamp(), None);
+            known.announced = known.stamp();
         }
         if known.announced == stamp && !before.is_outdated(host.now_ms()) {
             return;
@@ -309,18 +297,6 @@ impl PolicyState {
         self.update(host, |known| known.add(unreadable));
         Ok(())
     }
-}
-
-fn of_older_nodes(known: &mut Known, now_ms: u64) -> Option<Arc<InForce>> {
-    let Known { texts, verdicts, of_older_nodes: cached, .. } = known;
-    if texts.iter().any(|it| it.signed.grant().is_some()) {
-        return None;
-    }
-    cached.take_if(|it| it.has_overdue_canary(now_ms));
-    Some(Arc::clone(cached.get_or_insert_with(|| {
-        let entries = texts.root().and_then(|it| it.document_entries().ok()).unwrap_or_default();
-        Arc::new(InForce::new(0, &entries, verdicts, now_ms).unwrap_or_default())
-    })))
 }
 
 fn verify(host: &dyn Host, text: &str) -> Result<Arc<Text>, Rejection> {

@@ -133,7 +133,7 @@ impl Facts<'_> {
     fn rollouts(&self) -> Vec<RolloutState> {
         let mut plans: Vec<_> =
             self.entries.iter().filter_map(|it| Some((it.plan()?.clone(), &*it.by))).collect();
-        // A file that version a7e3c939 has applied comes without plans.
+        // A file that 0.1.2 has stored comes without plans.
         for line in self.lines.iter().flatten() {
             if !plans
                 .iter()

@@ -19,11 +19,12 @@ pub struct About {
     pub id: String,
     /// The name of the node's mesh.
     pub mesh: String,
-    /// The first version of qmesh in the node's series, such as `0.1.0`. `doctor` warns if nodes differ in it.
+    /// The node's version of qmesh.
+    #[serde(rename = "release")]
     pub version: String,
-    /// The node's exact version of qmesh. Nodes before 0.1.4 report none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub release: Option<String>,
+    /// Always `0.1.0`. 0.1.4 requires this field, and its `doctor` warns if nodes differ in it. Remove it with 0.1.6.
+    #[serde(rename = "version", default)]
+    pub(crate) series: String,
     /// The node-to-node protocols in use: `qmesh/1`, `gossip/chitchat`.
     pub protocols: Vec<String>,
     /// The node's incarnation, which increases with each start.
@@ -36,9 +37,8 @@ pub struct About {
     pub addresses: Vec<String>,
     /// The expiry of the node's certificate, as Unix time in seconds.
     pub certificate_expires: u64,
-    /// The start of the certificate's validity, as Unix time in seconds. Older versions do not report this.
-    #[serde(default)]
-    pub certificate_begins: Option<u64>,
+    /// The start of the certificate's validity, as Unix time in seconds.
+    pub certificate_begins: u64,
     /// Whether another tool, such as cert-manager, renews the certificate.
     #[serde(default)]
     pub renewed_externally: bool,
@@ -49,13 +49,10 @@ pub struct About {
     /// The latest expiry among the node's trusted CAs, as Unix time in seconds. After that time, peers still
     /// accept the certificates that the CA has issued, but the CA cannot issue new certificates.
     pub authority_expires: u64,
-    /// The start of that CA's validity, as Unix time in seconds. Older versions do not report this.
-    #[serde(default)]
-    pub authority_begins: Option<u64>,
-    /// The Unix time in seconds until which the node can issue certificates, or 0 if it has no CA. Older
-    /// versions do not report this.
-    #[serde(default)]
-    pub issues_until: Option<u64>,
+    /// The start of that CA's validity, as Unix time in seconds.
+    pub authority_begins: u64,
+    /// The Unix time in seconds until which the node can issue certificates, or 0 if it has no CA.
+    pub issues_until: u64,
     /// The names of the live nodes in the directory, including this node.
     pub knows: Vec<String>,
     /// The node's sessions with its peers.
@@ -101,10 +98,9 @@ pub struct About {
     /// The nodes whose connections this node rejects repeatedly.
     #[serde(default)]
     pub refused: Vec<RefusedInfo>,
-    /// The numbers of the node's revocation lists, by CA key id. `None` if the node's version does not
-    /// support revocation.
+    /// The numbers of the node's revocation lists, by CA key id.
     #[serde(default)]
-    pub revocations: Option<BTreeMap<String, u64>>,
+    pub revocations: BTreeMap<String, u64>,
     /// Whether the node knows that its own certificate was revoked.
     #[serde(default)]
     pub revoked: bool,
@@ -151,9 +147,9 @@ pub struct About {
     /// The services whose stores have standbys that may lack confirmed writes.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) asynchronous_stores: BTreeSet<String>,
-    /// The node's traffic policy. `None` if its version does not support policies.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) policy: Option<NodePolicy>,
+    /// The node's traffic policy.
+    #[serde(default)]
+    pub(crate) policy: NodePolicy,
     /// Why the node refuses all calls, if it lacks its policy or revocations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lockout: Option<Warning>,
@@ -169,17 +165,10 @@ pub struct About {
 }
 
 impl About {
-    /// The number of the node's newest policy, or 0 if it has none. `None` if its version does not support
-    /// policies.
+    /// The number of the node's newest policy, or 0 if it has none.
     #[must_use]
-    pub fn policy_number(&self) -> Option<u64> {
-        self.policy.as_ref().map(NodePolicy::latest)
-    }
-
-    /// Whether the node's version knows the changes of operators, and the commands for rollouts.
-    #[must_use]
-    pub fn verifies_grants(&self) -> bool {
-        self.policy.as_ref().is_some_and(|policy| policy.texts.is_some())
+    pub const fn policy_number(&self) -> u64 {
+        self.policy.latest()
     }
 
     /// The node's durable services, and any other service whose store is unusable, whether or not they accept calls.
@@ -211,12 +200,12 @@ impl About {
     /// any peer yet is not excluded.
     #[must_use]
     pub fn reason_shut_out(&self) -> Option<&str> {
-        let refusal = self.unreachable.iter().find(|other| other.refused == Some(true))?;
+        let refusal = self.unreachable.iter().find(|other| other.refused)?;
         self.sessions.is_empty().then_some(&refusal.why)
     }
 }
 
-/// What a node knows of the data that a backup of the whole mesh should have. Empty for a node before 0.1.4.
+/// What a node knows of the data that a backup of the whole mesh should have.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -226,8 +215,6 @@ pub struct BackupCheck {
     pub absent_stores: BTreeMap<String, String>,
     /// The node's own services whose stores are unusable. The directory may never have had them.
     pub unusable_stores: Vec<String>,
-    /// As [`About::policy_number`].
-    pub policy_number: u64,
 }
 
 /// An incarnation of a node that left gracefully, or was replaced or forgotten. Its absence is not a fault.
@@ -284,9 +271,9 @@ pub struct UnreachableInfo {
     pub why: String,
     /// Whether the dial got no response at all.
     pub silent: bool,
-    /// Whether a node responded, but one side rejected the other. Older nodes do not report this.
+    /// Whether a node responded, but one side rejected the other.
     #[serde(default)]
-    pub refused: Option<bool>,
+    pub refused: bool,
 }
 
 /// A node whose connections are rejected repeatedly.

@@ -34,10 +34,12 @@ impl Thresholds {
         }
     }
 
-    /// Returns the thresholds for a certificate with this lifetime, if it is known. A short-lived certificate
+    /// Returns the thresholds for a certificate with this lifetime. A short-lived certificate
     /// is reported when the same fraction of its lifetime is left.
-    pub(crate) fn scaled_to(self, lifetime: Option<Duration>) -> Self {
-        let Some(lifetime) = lifetime.filter(|lifetime| *lifetime < self.lifetime) else { return self };
+    pub(crate) fn scaled_to(self, lifetime: Duration) -> Self {
+        if lifetime >= self.lifetime {
+            return self;
+        }
         let factor = lifetime.div_duration_f64(self.lifetime);
         Self { warning: self.warning.mul_f64(factor), error: self.error.mul_f64(factor), lifetime }
     }

@@ -40,8 +40,6 @@ pub struct Diagnosis {
     pub nodes: BTreeMap<String, About>,
     /// The services whose own findings could not be fetched, with the reasons.
     pub unchecked: BTreeMap<String, String>,
-    /// The reason why the mailboxes could not be checked, if any.
-    pub mailboxes_unchecked: Option<String>,
 }
 
 /// The reports of all nodes.

@@ -20,7 +20,7 @@ pub(crate) const fn mark_internal(fingerprint: u64) -> u64 {
     (fingerprint >> 32 << 32) | INTERNAL_MARK
 }
 
-/// Whether the instance declares itself [internal](crate::Server::internal). No instance of cc31c7e8 does.
+/// Whether the instance declares itself [internal](crate::Server::internal).
 #[must_use]
 pub const fn is_internal(service: &ServiceRecord) -> bool {
     service.fingerprint == mark_internal(service.fingerprint)

@@ -33,7 +33,7 @@ pub struct PolicyStatus {
     pub canaries: Vec<CanaryStatus>,
     /// The nodes that obey the newest policy.
     pub in_force: Vec<String>,
-    /// The nodes whose version of qmesh is too old to obey it, with the reason.
+    /// The nodes whose version of qmesh is too old to read it, with the reason.
     pub too_old: BTreeMap<String, String>,
     /// The other live nodes that do not obey it or cannot store it, with the reason.
     pub lagging: BTreeMap<String, String>,
@@ -198,13 +198,13 @@ pub struct CanaryFigures {
 /// Which policy a node has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodePolicy {
-    /// The root CA's newest text. Of two with the same number, the one with the higher digest holds.
+    /// The number of the root CA's newest text. Only 0.1.4 needs it; remove it with 0.1.6.
+    #[serde(default)]
     pub(crate) number: u64,
+    /// The digest of that text.
     pub(crate) digest: u64,
-    /// The number and the id of the node's set of texts. `None` from version a7e3c939.
-    pub(crate) texts: Option<(u64, u64)>,
-    /// Why version a7e3c939 does not obey this policy, even if it has the root CA's newest text.
-    pub(crate) beyond_older_nodes: Option<String>,
+    /// The number and the id of the node's set of texts.
+    pub(crate) texts: (u64, u64),
     /// The authors of the conflicting files, by number.
     #[serde(default)]
     pub(crate) conflicts: Vec<(u64, String)>,
@@ -272,8 +272,8 @@ impl Drained {
 
 impl NodePolicy {
     /// The policy's number.
-    pub(crate) fn latest(&self) -> u64 {
-        self.texts.map_or(self.number, |(number, _)| number)
+    pub(crate) const fn latest(&self) -> u64 {
+        self.texts.0
     }
 
     /// The newest of the nodes' policies.
@@ -281,23 +281,14 @@ impl NodePolicy {
         all.max_by_key(|it| (it.latest(), it.digest, it.texts)).cloned().unwrap_or_default()
     }
 
-    /// Whether the node's version of qmesh keeps it from obeying the `newest` policy.
-    pub(crate) const fn is_too_old(&self, newest: &Self) -> bool {
-        self.unreadable.is_some() || (self.texts.is_none() && newest.beyond_older_nodes.is_some())
-    }
-
     /// Says why the node does not follow the `newest` policy of the mesh, if it does not.
     pub(crate) fn problem(&self, newest: &Self) -> Option<String> {
-        let has_other_texts = self.texts.zip(newest.texts).is_some_and(|(own, theirs)| own != theirs);
         match self {
-            Self { texts: None, .. } if newest.beyond_older_nodes.is_some() => {
-                newest.beyond_older_nodes.clone()
-            }
             _ if self.latest() == 0 && newest.latest() > 0 => Some("it has no policy".to_owned()),
             _ if self.latest() < newest.latest() => {
                 Some(format!("it has the older policy {}", self.latest()))
             }
-            _ if self.digest != newest.digest || has_other_texts => {
+            _ if self.digest != newest.digest || self.texts != newest.texts => {
                 Some("it has another policy with the same number".to_owned())
             }
             Self { unreadable: Some(why), .. } => {

@@ -122,8 +122,6 @@ pub(crate) enum Command {
     /// Take a node, or one service on it, out of use without ending its process.
     Drain(commands::drain::Args),
     /// Put a drained node or service back into use.
-    // Released versions accept this prefix, which `up` would make ambiguous.
-    #[command(alias = "u")]
     Undrain(commands::drain::Instances),
     /// Manage the mesh's certificate authority (CA) and certificates.
     Ca(commands::ca::Args),

@@ -5,7 +5,6 @@ mod address_files;
 pub(crate) mod authority;
 pub(crate) mod identity;
 mod local_network;
-pub(crate) mod newer_node;
 pub(crate) mod operator;
 mod race;
 mod vacancy;
@@ -23,7 +22,6 @@ use tokio::time::sleep;
 
 use self::{
     identity::{DataDir, IdentityArgs, NamedIdentity},
-    newer_node::Extent,
     race::{Candidate, FailedAttempt},
 };
 use crate::{health, parse::names};
@@ -89,21 +87,6 @@ impl Target {
         }
     }
 
-    /// Like [`connect_as`](Self::connect_as), but prefers a [newer node](newer_node) unless the user has named one.
-    pub(crate) async fn connect_to_newest(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
-        let mut client = Box::pin(self.connect_as(caller)).await?;
-        if self.node.is_some() {
-            return Ok(client);
-        }
-        let newer = Box::pin(newer_node::search(&mut client, caller, Extent::Brief)).await?;
-        Ok(newer.unwrap_or(client))
-    }
-
-    /// Connects a command that shows the reports of all nodes. See [`connect_to_newest`](Self::connect_to_newest).
-    pub(crate) async fn connect_for_reports(&self) -> anyhow::Result<ControlClient> {
-        Box::pin(self.connect_to_newest(&identity::client_identity(&self.identity)?)).await
-    }
-
     /// Connects directly to a node that the connected node does not know. Returns `None` if `--node` was
     /// given, since the user then asked for that node's view of the mesh.
     ///
@@ -130,7 +113,7 @@ impl Target {
         lost: ControlError,
         output: OutputFormat,
     ) -> anyhow::Result<ControlClient> {
-        self.reconnect_with(self.connect_for_reports(), lost, output).await
+        self.reconnect_with(Box::pin(self.connect()), lost, output).await
     }
 
     async fn reconnect_with(

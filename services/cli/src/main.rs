@@ -37,7 +37,6 @@ mod peer;
 mod pretty;
 mod process;
 mod process_group;
-mod release;
 mod restarts;
 mod rules;
 mod service_list;

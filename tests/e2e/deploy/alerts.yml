@@ -6,8 +6,6 @@ tests:
       - { series: 'qmesh_service_ready_ratio{qmesh_service="s"}', values: 1 1 stale }
       - { series: 'qmesh_service_in_use_ratio{qmesh_service="s"}', values: 1 1 stale }
       - { series: 'qmesh_service_ready_ratio{qmesh_node="b",qmesh_service="t"}', values: 1+0x9 }
-      - { series: 'qmesh_policy_number{qmesh_node="b"}', values: 0+0x9 }
-      - { series: 'qmesh_service_ready_ratio{qmesh_node="old",qmesh_service="u"}', values: 1+0x9 }
       - { series: 'qmesh_service_in_use_ratio{qmesh_node="a",qmesh_service="t"}', values: 0+0x9 }
       - { series: 'qmesh_service_in_use_ratio{qmesh_node="b",qmesh_service="t"}', values: 1+0x9 }
     alert_rule_test:

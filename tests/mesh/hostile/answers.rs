@@ -8,11 +8,12 @@ use parking_lot::Mutex;
 use qmesh::{Config, Node, Outcome, Reason, Receiver};
 use qmesh_tests::{
     Background, TestMesh, millis, secs,
-    stranger::{frame, header, hello, kind, read_frame},
+    stranger::{self, Stranger, frame, header, hello, kind, read_frame},
     watch,
     work::{self, WorkClient},
 };
 use qmesh_transport::{Channel, CloseCode, Listener, ResetCode, Session, WriteError};
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::{
@@ -74,6 +75,18 @@ impl Impostor {
             if kind == kind::OPEN {
                 channel.writer.write_all(frame(kind::OPENED, &OPENED)).await.unwrap();
                 return channel;
+            }
+            self.unread.lock().push(channel);
+        }
+    }
+
+    /// Responds to every query with `report`.
+    async fn answer_queries(&self, session: &dyn Session, report: &Value) {
+        loop {
+            let mut channel = session.accept().await.unwrap();
+            let (kind, _) = read_frame(&mut channel).await.unwrap().unwrap();
+            if kind == kind::QUESTION {
+                channel.writer.write_all(frame(kind::ANSWER, report.to_string().as_bytes())).await.unwrap();
             }
             self.unread.lock().push(channel);
         }
@@ -143,6 +156,31 @@ async fn responses_that_break_the_protocol_close_only_their_own_channel() {
     timeout(secs(60), attack).await.expect("each attack ends");
     healthy.stop().await.assert_no_failure();
     TestMesh::shut_down([bystander, caller]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_forwards_reports_with_unknown_fields_and_variants_intact() {
+    let mesh = TestMesh::new();
+    let (node, impostor) = caller_and_impostor(&mesh).await;
+    let (session, _control) = impostor.session().await;
+    let client = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
+    let (_client_session, mut control) = client.introduce("tests").await.unwrap();
+    let query = json!({"logs": {"filter": {"node": "victim"}}});
+    let page = json!({"records": [], "omitted": 0, "has_withheld": false, "cursor": 1, "later_field": [7]});
+    for report in [json!({"logs": page}), json!({"variant_of_a_later_release": 7})] {
+        let asking = async {
+            let of_one = json!({"of": {"node": "victim", "query": query}});
+            assert_eq!(stranger::query(&mut control, &of_one).await.unwrap(), report);
+            let of_all = json!({"everywhere": {"query": query}});
+            assert_eq!(stranger::query(&mut control, &of_all).await.unwrap()["everywhere"]["victim"], report);
+        };
+        tokio::select! {
+            biased;
+            () = asking => {}
+            () = impostor.answer_queries(&*session, &report) => {}
+        }
+    }
+    node.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]

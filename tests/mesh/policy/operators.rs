@@ -96,7 +96,7 @@ async fn a_node_refuses_what_exceeds_a_grant_whatever_the_client_checks() {
         (expired.sign_change(now - 60_000, drain), "has expired"),
         (foreign.sign_change(now, drain), "another authority"),
     ] {
-        let answer = ask(&mesh, json!({"set_policy": {"policy": text, "replaces": 0}})).await;
+        let answer = ask(&mesh, json!({"set_policy": {"policy": text, "texts": 0}})).await;
         assert!(answer["failed"].to_string().contains(why), "{why}: {answer}");
     }
     assert_eq!(node.policy_status().await.number, 0);
@@ -126,16 +126,16 @@ async fn the_policy_stays_bounded_and_an_ended_drain_stays_ended() {
     let node = mesh.node("node-0").start().await.unwrap();
     node.change_policy(&mesh.authority, &Change::Drain(Drained::node("pod-0"))).await.unwrap();
     let on_call = operator(&mesh.authority, "on-call", Right::Drain);
-    let digest = ask(&mesh, json!({"policy": {"known": 0}})).await["policy"]["digest"].take();
     for (pod, number) in (0..140).zip(now_ms() + 1..) {
+        let texts = ask(&mesh, json!({"policy": {"texts": 0}})).await["policy"]["texts"].take();
         let text =
             on_call.sign_change(number, &json!([{"undrain": {"node": format!("pod-{pod}")}}]).to_string());
         assert_eq!(
-            ask(&mesh, json!({"set_policy": {"policy": text, "replaces": digest}})).await,
+            ask(&mesh, json!({"set_policy": {"policy": text, "texts": texts}})).await,
             json!({"accepted": true})
         );
     }
-    let known = ask(&mesh, json!({"policy": {"known": 0}})).await;
+    let known = ask(&mesh, json!({"policy": {"texts": 0}})).await;
     assert_eq!(
         (known["policy"]["others"].as_array().unwrap().len(), node.policy_status().await.drained),
         (129, vec![])
@@ -143,25 +143,25 @@ async fn the_policy_stays_bounded_and_an_ended_drain_stays_ended() {
     node.shutdown().await;
 }
 
-/// Version a7e3c939 edits the first line of the root CA's newest text, and drops the second.
+/// Nodes may still store such a text of the root CA from 0.1.2.
 #[tokio::test(start_paused = true)]
-async fn a_released_command_changes_drains_and_keeps_the_file_of_an_operator() {
+async fn a_text_without_entries_changes_drains_and_keeps_the_file_of_an_operator() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     for change in [apply("# First."), Change::Drain(Drained::node("a"))] {
         node.change_policy(&mesh.authority, &change).await.unwrap();
     }
     let admin = operator(&mesh.authority, "admin", Right::Policy);
-    // If all this takes under 3 ms, the first of these has the number that the released command uses next.
+    // If all this takes under 3 ms, the first of these has the number that the text below gets.
     for file in ["# Second.", DENY_ALL] {
         node.submit_change(ChangeRequest::new(&admin, &apply(file))).await.unwrap();
     }
-    let known = ask(&mesh, json!({"policy": {"known": 0}})).await["policy"].take();
+    let known = ask(&mesh, json!({"policy": {"texts": 0}})).await["policy"].take();
     let newest = mesh.authority.read_policy(known["policy"].as_str().unwrap()).unwrap();
     let content = newest.content().replace("\"node\":\"a\"", "\"node\":\"b\"");
     let text = mesh.authority.sign_policy(newest.number() + 1, &content).unwrap();
     let answer: Value =
-        ask(&mesh, json!({"set_policy": {"policy": text.text(), "replaces": known["digest"]}})).await;
+        ask(&mesh, json!({"set_policy": {"policy": text.text(), "texts": known["texts"]}})).await;
     let status = node.policy_status().await;
     assert_eq!((status.drained, status.conflicts), (vec![Drained::node("b")], vec![]), "{answer}");
     assert!(!is_served(&node).await);

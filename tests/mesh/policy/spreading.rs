@@ -57,7 +57,7 @@ async fn a_policy_reaches_nodes_that_were_away_and_is_undone_although_it_denies_
 async fn forged_replayed_and_older_policies_are_refused() {
     let mesh = TestMesh::new();
     let [host, guest] = mesh.host_and_guest(|host| host.serve(work::server())).await;
-    let current = async || ask(&mesh, json!({"policy": {"known": 0}})).await["policy"].take();
+    let current = async || ask(&mesh, json!({"policy": {"texts": 0}})).await["policy"].take();
     let number = host.change_policy(&mesh.authority, &apply(DENY_ALL)).await.unwrap().unwrap();
     let older = current().await["policy"].as_str().unwrap().to_owned();
     host.change_policy(&mesh.authority, &Change::Undo).await.unwrap();
@@ -72,8 +72,7 @@ async fn forged_replayed_and_older_policies_are_refused() {
         (foreign.text(), "authority"),
         (&renumbered, "has not signed"),
     ] {
-        let answer =
-            ask(&mesh, json!({"set_policy": {"policy": policy, "replaces": newest["digest"]}})).await;
+        let answer = ask(&mesh, json!({"set_policy": {"policy": policy, "texts": newest["texts"]}})).await;
         assert!(answer["failed"].to_string().contains(why), "{answer}");
     }
     assert!(is_served(&guest).await && current().await == newest);
@@ -87,11 +86,11 @@ async fn a_node_keeps_its_last_good_policy_also_after_a_restart() {
     let host = builder().start().await.unwrap();
     let number = host.change_policy(&mesh.authority, &apply(DENY_ALL)).await.unwrap().unwrap();
     // A later version of qmesh adds a kind of rule.
-    let known = ask(&mesh, json!({"policy": {"known": 0}})).await["policy"].take();
+    let known = ask(&mesh, json!({"policy": {"texts": 0}})).await["policy"].take();
     let content = mesh.authority.read_policy(known["policy"].as_str().unwrap()).unwrap().content().to_owned();
     let content = content.replacen("[{", "[{\"unix_ms\":1,\"policy\":{\"mirror\":[]}},{", 1);
     let newer = mesh.authority.sign_policy(number + 1, &content).unwrap();
-    ask(&mesh, json!({"set_policy": {"policy": newer.text(), "replaces": known["digest"]}})).await;
+    ask(&mesh, json!({"set_policy": {"policy": newer.text(), "texts": known["texts"]}})).await;
     assert_eq!(events(&host, "policy_unreadable").len(), 1);
     host.shutdown().await;
     drop(host);

@@ -51,8 +51,7 @@ export interface About {
   node: string;
   id: string;
   mesh: string;
-  version: string;
-  release?: string;
+  release: string;
   protocols: string[];
   incarnation: number;
   up_ms: number;

@@ -23,7 +23,6 @@ export class Dependencies {
   /** @param {AbortSignal} signal */
   async refresh(signal) {
     if (performance.now() - this.#asked < PAUSE_MS) return;
-    // Older nodes do not know the query. Their calls appear while they run.
     const answers = await get("everywhere", { everywhere: { query: "dependencies" } }, signal).catch(unlessUnanswered);
     this.#asked = performance.now();
     for (const [from, to] of Object.values(answers ?? {}).flatMap((answer) => answer.dependencies ?? [])) this.#see(from, to);

@@ -78,7 +78,7 @@ function aboutFacts(node, about) {
     ["Id", about?.id ?? node?.id],
     ["Addresses", (about?.addresses ?? node?.addresses ?? []).join(", ")],
     ["Zone", node?.zone],
-    ["Version", about?.release ?? about?.version],
+    ["Version", about?.release],
     ["Mesh", about?.mesh],
     ["Incarnation", about?.incarnation ?? node?.incarnation],
     ["Certificate expires", about?.certificate_expires && day(about.certificate_expires)],

@@ -1,6 +1,6 @@
 // The traces page: the calls that nodes have retained, such as failed or slow calls.
 
-import { filter, narrow } from "./address.js";
+import { filter } from "./address.js";
 import { get, traces } from "./ask.js";
 import { h, text } from "./dom.js";
 import { Choice, moment, names, number, word } from "./filters.js";
@@ -26,9 +26,6 @@ const BRIEF_MAX = 120;
  */
 export function tracesPage({ argument, refresh: now }) {
   if (argument) location.replace(`#/traces?service=${encodeURIComponent(argument)}`);
-  // Older links call the shortest duration `least`.
-  narrow("min_ms", filter("min_ms") || filter("least"), { isStep: false });
-  narrow("least", "", { isStep: false });
   const service = new Choice("service", { id: "trace-service" }, now);
   const outcome = new Choice("outcome", { id: "trace-outcome" }, now);
   outcome.offer(OUTCOMES);

@@ -12,8 +12,7 @@ use crate::{
         client::{ControlClient, ControlError, REPLY_TIMEOUT},
         diagnosis::{self, Source},
         history,
-        older_traces::too_old,
-        query::{Answer, Query},
+        query::{Answer, Query, decode_all},
     },
     events::Happened,
     report::{
@@ -49,11 +48,8 @@ impl ControlClient {
     /// Returns the last hour of the mesh, like [`Node::history`](crate::Node::history).
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the connected node's version keeps no history.
+    /// [`ControlError::NoAnswer`].
     pub async fn history(&mut self, request: &HistoryRequest) -> Result<History, ControlError> {
-        if !self.can_search {
-            return Err(self.needs_newer_node(&too_old("to ask for the history")));
-        }
         let query = HistoryQuery::new(request, unix_ms(system_time()));
         Ok(history::merge(&query, self.ask_all(Query::History(query.clone())).await?))
     }
@@ -62,8 +58,7 @@ impl ControlClient {
     /// had such an entry, or its failure.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the node runs an older version that removes dead
-    /// nodes automatically.
+    /// [`ControlError::NoAnswer`].
     pub async fn forget(
         &mut self,
         name: &str,
@@ -87,7 +82,7 @@ impl ControlClient {
         self.everywhere(Query::About, REPLY_TIMEOUT, extract!(Answer::About(about) => *about)).await
     }
 
-    /// Returns what each node expects of a backup, or its failure, by node name. The connected node may be of any release.
+    /// Returns what each node expects of a backup, or its failure, by node name.
     ///
     /// # Errors
     /// [`ControlError::NoAnswer`].
@@ -132,15 +127,12 @@ impl ControlClient {
     /// [`cursor`](LogPage::cursor) of each node's last page in `after`. A node that keeps no logs returns a failure.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the connected node's version keeps no logs.
+    /// [`ControlError::NoAnswer`].
     pub async fn logs(
         &mut self,
         filter: &LogFilter,
         after: &BTreeMap<String, u64>,
     ) -> Result<BTreeMap<String, Result<LogPage, Failure>>, ControlError> {
-        if !self.can_search {
-            return Err(self.needs_newer_node(&too_old("to ask for logs")));
-        }
         let query = Query::Logs { filter: Box::new(filter.clone()), after: 0, after_of: after.clone() };
         self.everywhere(query, REPLY_TIMEOUT, extract!(Logs)).await
     }
@@ -149,8 +141,7 @@ impl ControlClient {
     /// [`Authority::read_revocations`](crate::Authority::read_revocations).
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the node's version does not support revocation
-    /// lists.
+    /// [`ControlError::NoAnswer`].
     pub async fn revocations(&mut self) -> Result<Vec<String>, ControlError> {
         self.fetch(&Query::Revocations, REPLY_TIMEOUT, extract!(Revocations)).await
     }
@@ -159,25 +150,18 @@ impl ControlClient {
     /// name.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the node's version has no such report.
+    /// [`ControlError::NoAnswer`].
     pub async fn certificates(
         &mut self,
     ) -> Result<BTreeMap<String, Result<CertificateReport, Failure>>, ControlError> {
-        let report = |answer| match answer {
-            Answer::Certificates(report) => Ok(*report),
-            Answer::Unknown(_) => Err(Box::new(Answer::Unknown(
-                "its version of qmesh keeps no records, or they are too large".to_owned(),
-            ))),
-            other => Err(Box::new(other)),
-        };
+        let report = extract!(Answer::Certificates(report) => *report);
         self.everywhere(Query::Certificates, REPLY_TIMEOUT, report).await
     }
 
     /// Sends the node a new certificate revocation list. The node verifies it and distributes it to the mesh.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the node's version does not support revocation
-    /// lists.
+    /// [`ControlError::NoAnswer`].
     pub async fn revoke(&mut self, list: &RevocationList) -> Result<(), ControlError> {
         let query = Query::Revoke { list: list.text().to_owned() };
         self.fetch(&query, REPLY_TIMEOUT, extract!(Revocations)).await.map(drop)
@@ -214,7 +198,7 @@ impl Source for ControlClient {
 
     async fn ask_all(&mut self, query: Query) -> Result<BTreeMap<String, Answer>, ControlError> {
         Ok(match self.ask_node(Query::Everywhere { query: Box::new(query) }).await? {
-            Answer::Everywhere(answers) => answers,
+            Answer::Everywhere(answers) => decode_all(answers),
             single_answer => BTreeMap::from([(self.node().to_owned(), single_answer)]),
         })
     }

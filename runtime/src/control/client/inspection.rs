@@ -20,14 +20,10 @@ impl ControlClient {
     /// Lists the services that have [views](crate::inspect) on the nodes that respond.
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the node's version has no inspection.
+    /// [`ControlError::NoAnswer`].
     pub async fn inspected(&mut self) -> Result<Vec<Inspected>, ControlError> {
         let answers = self.ask_all(Query::Inspected).await?;
-        if let Some(Answer::Unknown(_)) = answers.get(&self.node) {
-            let why = "its version has no inspection; connect to a newer node";
-            return Err(ControlError::NoAnswer(self.node.clone(), why.to_owned()));
-        }
-        for (node, _) in answers.iter().filter(|(_, answer)| matches!(answer, Answer::Failed(_))) {
+        for (node, _) in answers.iter().filter(|(_, answer)| !matches!(answer, Answer::Inspected(_))) {
             tracing::warn!(target: "qmesh::runtime", "{node} did not answer, so its services are left out");
         }
         Ok(inspection::with_views(answers))

@@ -5,7 +5,6 @@ use qmesh_transport::Authority;
 use crate::{
     control::{
         client::{ControlClient, ControlError, REPLY_TIMEOUT},
-        policy::TOO_OLD,
         policy_change,
         query::{Answer, Query},
     },
@@ -37,11 +36,11 @@ impl ControlClient {
     /// Like [`Node::policy_status`](crate::Node::policy_status).
     ///
     /// # Errors
-    /// [`ControlError::NoAnswer`], which is also returned if the node's version does not support policies.
+    /// [`ControlError::NoAnswer`].
     pub async fn policy_status(&mut self) -> Result<PolicyStatus, ControlError> {
         match self.ask(&Query::PolicyStatus, REPLY_TIMEOUT).await? {
             Answer::PolicyStatus(status) => Ok(*status),
-            _ => Err(ControlError::NoAnswer(self.node().to_owned(), TOO_OLD.to_owned())),
+            other => Err(self.unexpected(&other)),
         }
     }
 

@@ -64,9 +64,7 @@ impl ControlClient {
         match self.ask(&Query::Return { certificates }, RENEWAL_TIMEOUT).await {
             Ok(Answer::Certificate(certificate)) => self.present(store(identity, &own, &certificate)?).await,
             Ok(Answer::NoCertificate { why, .. }) => Err(why),
-            Ok(_older) => {
-                Err(format!("the version of {} does not renew the certificates of clients", self.node))
-            }
+            Ok(other) => Err(self.unexpected(&other).to_string()),
             Err(error) => Err(error.to_string()),
         }
     }

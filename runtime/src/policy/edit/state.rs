@@ -15,7 +15,6 @@ use crate::{
         signed::Texts,
         versions::Exclusion,
     },
-    report::policy::Drained,
 };
 
 /// What runs in the mesh, as the connected node sees it.
@@ -72,14 +71,6 @@ impl<'a> Edit<'a> {
     /// The policy with the new entries.
     pub(crate) fn after(&self) -> InForce {
         InForce::new(self.number, &self.entries, self.verdicts, self.now_ms).unwrap_or_default()
-    }
-
-    /// The running instances of the versions that get no calls after the change.
-    pub(crate) fn excluded_instances(&self) -> Vec<Drained> {
-        let after = self.after();
-        let excluded =
-            self.mesh.instances.iter().filter(|it| after.exclusion(&it.service, &it.version).is_some());
-        excluded.map(|it| Drained::service(&it.node, &it.service)).collect()
     }
 
     pub(crate) fn add(&mut self, value: Value) {

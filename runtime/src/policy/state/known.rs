@@ -48,31 +48,28 @@ pub(super) struct Known {
     pub(super) unreadable: Option<String>,
     pub(super) unstored: Option<String>,
     pub(super) verdicts: Verdicts,
-    /// The cached result of `PolicyState::of_older_nodes`.
-    pub(super) of_older_nodes: Option<Arc<InForce>>,
 }
 
 /// What a node passes on.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Transfer {
-    /// The number and the digest of the root CA's newest text.
+    /// The number and the digest of the root CA's newest text. Only 0.1.4 needs them; remove them with 0.1.6.
+    #[serde(default)]
     pub(crate) number: u64,
+    #[serde(default)]
     pub(crate) digest: u64,
-    /// That text, unless there is none or the recipient has it.
+    /// The root CA's newest text, unless there is none or the recipient has the same set.
     pub(crate) policy: Option<String>,
     /// The other texts, unless the recipient has the same set.
-    #[serde(default)]
     pub(crate) others: Vec<String>,
-    /// Identifies the set of texts. `None` from version a7e3c939.
-    pub(crate) texts: Option<u64>,
+    /// Identifies the set of texts.
+    pub(crate) texts: u64,
     /// Only for the author of a change.
-    #[serde(default)]
     pub(crate) mesh: MeshView,
     pub(crate) verdicts: Vec<Verdict>,
     /// Whether the node obeys a policy that it does not pass on, because its signer is no longer trusted.
     pub(crate) is_orphaned: bool,
     /// The same for any part of it.
-    #[serde(default)]
     pub(crate) has_orphans: bool,
 }
 
@@ -87,10 +84,6 @@ pub(crate) enum Rejection {
     Clock,
     #[error("the changes of operators have become too large: run `qmesh policy renew` with the root key")]
     Full,
-    #[error(
-        "two policy files conflict, and this change would drop one of them: use a newer version of qmesh"
-    )]
-    Unresolved,
     #[error("policy {offered} is not newer than policy {known}, which the node has")]
     NotNewer { offered: u64, known: u64 },
     #[error("the policy was changed by somebody else in the meantime")]
@@ -115,9 +108,6 @@ impl Known {
         let (offered, known) = (text.signed.number(), self.texts.number());
         let after = self.texts.with([Arc::clone(text)]);
         let Some(grant) = text.signed.grant() else {
-            if text.signed.extension().is_none() && self.texts.entries.files().nth(1).is_some() {
-                return Err(Rejection::Unresolved);
-            }
             let is_newer =
                 self.texts.root().is_none_or(|it| (it.signed.number(), it.digest) < (offered, text.digest));
             return is_newer.then_some(()).ok_or(Rejection::NotNewer { offered, known });

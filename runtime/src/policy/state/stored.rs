@@ -18,7 +18,7 @@ pub(super) struct Stored {
     format: u32,
     /// The root CA's text in force, and then the newest one if that is another.
     pub(super) policies: Vec<String>,
-    /// The other texts in force. Version a7e3c939 ignores them.
+    /// The other texts in force.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) others: Vec<String>,
     pub(super) verdicts: Vec<Verdict>,

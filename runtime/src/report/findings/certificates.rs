@@ -43,9 +43,9 @@ pub(super) fn certificates(mesh_reports: &MeshReports) -> Vec<Finding> {
     found
 }
 
-/// The length of a validity period. Older versions do not report its start.
-fn lifetime(begins: Option<u64>, expires: u64) -> Option<Duration> {
-    begins.map(|begins| Duration::from_secs(expires.saturating_sub(begins)))
+/// The length of a validity period.
+const fn lifetime(begins: u64, expires: u64) -> Duration {
+    Duration::from_secs(expires.saturating_sub(begins))
 }
 
 /// The expiry of a node's or a CA's certificate. `about` is the subject of the finding, and the times are
@@ -91,13 +91,13 @@ pub(super) fn issuers(mesh_reports: &MeshReports) -> Vec<Finding> {
     let (mut found, mut expiring, mut has_no_issuer) = (Vec::new(), Vec::new(), true);
     for (node, about) in &mesh_reports.by_node {
         let now = about.unix_ms / 1000;
-        // Older versions do not report whether they can issue certificates.
-        has_no_issuer &= about.issues_until.is_some_and(|end| end <= now);
+        has_no_issuer &= about.issues_until <= now;
         let unrenewed = UNRENEWED.scaled_to(lifetime(about.certificate_begins, about.certificate_expires));
         if !about.renewed_externally && about.certificate_expires < now + unrenewed.warning.as_secs() {
             expiring.push(node.as_str());
         }
-        if let Some(end) = about.issues_until.filter(|end| *end > 0 && *end < about.authority_expires) {
+        let end = about.issues_until;
+        if end > 0 && end < about.authority_expires {
             let subject = format!("the authority with which {node} issues certificates");
             let advice = format!(
                 "certificates that this authority issues expire with it: to extend it, run a node with the \

@@ -165,10 +165,13 @@ pub(super) fn duplicate_names(mesh_reports: &MeshReports) -> Vec<Finding> {
     duplicates.map(finding).collect()
 }
 
+/// Finds nodes of different series, such as 0.1 and 0.2, or with different protocols. A rolling upgrade within a series
+/// is no fault.
 pub(super) fn versions(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut grouped: VecMap<String, Vec<&str>> = VecMap::new();
     for (node, about) in &mesh_reports.by_node {
-        let version_label = format!("{} ({})", about.version, about.protocols.join(", "));
+        let series = Vec::from_iter(about.version.split('.').take(2)).join(".");
+        let version_label = format!("{series} ({})", about.protocols.join(", "));
         grouped.entry(version_label).or_default().push(node);
     }
     if grouped.len() < 2 {

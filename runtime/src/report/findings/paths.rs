@@ -39,7 +39,7 @@ fn is_restarting(mesh_reports: &MeshReports, target: &UnreachableInfo) -> bool {
     }
     let departures = mesh_reports.by_node.values().flat_map(|about| &about.departures);
     let mut addresses = departures.flat_map(|departure| &departure.addresses);
-    target.refused != Some(true) && addresses.any(|address| target.addresses.contains(address))
+    !target.refused && addresses.any(|address| target.addresses.contains(address))
 }
 
 /// Finds unreachable nodes and seeds, each with all nodes that dialled it.
@@ -92,7 +92,7 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
         } else if *silent {
             "nothing comes back: check that the seed runs, that UDP passes to that address, and which \
              address the seed advertises"
-        } else if refused.unwrap_or(true) {
+        } else if *refused {
             "a node answers there: fix the reason above, for example a certificate or a version; a host \
              that is new to the mesh needs `qmesh join`"
         } else {

@@ -8,22 +8,18 @@ use crate::{
 };
 
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let policies = || mesh_reports.by_node.values().filter_map(|about| about.policy.as_ref());
+    let policies = || mesh_reports.by_node.values().map(|about| &about.policy);
     if policies().all(|policy| policy.latest() == 0 && policy.unstored.is_none()) {
         return Vec::new();
     }
     let newest = &NodePolicy::newest(policies());
     let mut found = Vec::new();
     for (node, about) in &mesh_reports.by_node {
-        let (why, advice) = match &about.policy {
-            None => (Some("its version does not support policies".to_owned()), "update qmesh on that node"),
-            Some(policy) if policy.unreadable.is_some() => {
-                (policy.problem(newest), "update qmesh on that node, or run `qmesh policy undo`")
-            }
-            Some(policy) if policy.is_too_old(newest) => {
-                (policy.problem(newest), "update qmesh on that node")
-            }
-            Some(policy) => (policy.problem(newest), "check its sessions and its data directory"),
+        let why = about.policy.problem(newest);
+        let advice = if about.policy.unreadable.is_some() {
+            "update qmesh on that node, or run `qmesh policy undo`"
+        } else {
+            "check its sessions and its data directory"
         };
         let what = why.map(|why| format!("{node} does not follow the policy: {why}"));
         found.extend(what.map(|what| warning("policy", node, what, advice)));

@@ -8,9 +8,7 @@ use crate::collections::VecMap;
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
     let mut newest: VecMap<&str, u64> = VecMap::new();
-    for (authority, number) in
-        mesh_reports.by_node.values().filter_map(|about| about.revocations.as_ref()).flatten()
-    {
+    for (authority, number) in mesh_reports.by_node.values().flat_map(|about| &about.revocations) {
         let known = newest.entry(authority).or_default();
         *known = (*known).max(*number);
     }
@@ -20,14 +18,7 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
             let advice = "issue one with a new key, `qmesh ca issue NAME`, and restart the node with it";
             found.push(warning("revoked", node, what, advice).error());
         }
-        let Some(lists) = &about.revocations else {
-            if !newest.is_empty() {
-                let what =
-                    format!("{node} accepts revoked certificates: its version does not support revocation");
-                found.push(warning("revocations", node, what, "update qmesh on that node"));
-            }
-            continue;
-        };
+        let lists = &about.revocations;
         // Compare only the lists that the node has, because it needs no list from a CA that it does not
         // trust.
         let is_older = |(authority, number): (&String, &u64)| newest.get(&**authority) > Some(number);

@@ -13,9 +13,11 @@ fn healthy(node: &str, all: &[&str]) -> Value {
         .filter(|peer| **peer != node)
         .map(|peer| json!({"peer": peer, "path": "quic", "round_trip_us": 90, "dialled": true}));
     json!({
-        "node": node, "id": format!("id-{node}"), "mesh": "home", "version": "0.1.0", "protocols": ["qmesh/1"],
+        "node": node, "id": format!("id-{node}"), "mesh": "home", "release": "0.1.4", "protocols": ["qmesh/1"],
         "incarnation": 1, "unix_ms": NOW_MS, "up_ms": 5000, "addresses": ["quic://10.0.0.1:4433"],
         "certificate_expires": NOW_MS / 1000 + 60 * DAY, "authority_expires": NOW_MS / 1000 + 600 * DAY,
+        "certificate_begins": NOW_MS / 1000 - 400 * DAY, "authority_begins": NOW_MS / 1000 - 400 * DAY,
+        "issues_until": NOW_MS / 1000 + 600 * DAY,
         "knows": all, "sessions": sessions.collect::<Vec<_>>(), "unreachable": [],
         "queues": [{"service": "echo.Echo", "ready": true, "depth": 3, "capacity": 1024, "oldest_ms": 2, "restarts": 0}],
         "given_up": {}, "rejected": {},
@@ -48,13 +50,18 @@ fn a_healthy_mesh_has_no_findings() {
 }
 
 #[test]
+fn a_rolling_upgrade_within_a_series_has_no_findings() {
+    check(&mesh_reports(|all| all.get_mut("hall").unwrap()["release"] = json!("0.1.5-rc.1")), &[]);
+}
+
+#[test]
 fn nodes_that_accept_revoked_certificates_are_named() {
     let mesh = mesh_reports(|all| {
         all.get_mut("attic").unwrap()["revocations"] = json!({"authority": 8});
         all.get_mut("cellar").unwrap()["revocations"] = json!({"authority": 7});
     });
     let found = check(&mesh, &[("revocations", false, "cellar"), ("revocations", false, "hall")]);
-    assert!(found[0].what.contains("older list") && found[1].what.contains("version"), "{found:#?}");
+    assert!(found.iter().all(|finding| finding.what.contains("older list")), "{found:#?}");
     let mesh = mesh_reports(|all| all.get_mut("hall").unwrap()["revoked"] = json!(true));
     check(&mesh, &[("revoked", true, "hall")]);
 }
@@ -77,8 +84,7 @@ fn clock_skew_is_relative_to_the_majority_and_allows_for_query_time() {
 fn an_unreachable_target_is_reported_once_with_all_diallers() {
     let failed_dials =
         json!([{"peer": "hall", "addresses": ["quic://10.0.0.3:4433"], "why": "no answer", "silent": true}]);
-    let seed =
-        json!({"peer": null, "addresses": ["quic://10.0.0.9:1"], "why": "refused us", "silent": false});
+    let seed = json!({"peer": null, "addresses": ["quic://10.0.0.9:1"], "why": "refused us", "silent": false, "refused": true});
     let partitioned = mesh_reports(|all| {
         for node in ["attic", "cellar"] {
             all.get_mut(node).unwrap()["unreachable"] = failed_dials.clone();
@@ -333,7 +339,7 @@ fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
 fn versions_queues_services_bad_gossip_and_unresponsive_nodes_are_reported() {
     let mut unhealthy = mesh_reports(|all| {
         let hall = all.get_mut("hall").unwrap();
-        hall["version"] = json!("0.2.0");
+        hall["release"] = json!("0.2.0");
         hall["queues"][0]["depth"] = json!(1024);
         hall["given_up"] = json!({"chat.Chat": "a handler panicked"});
         hall["rejected"] = json!({"malformed_message": 7});
@@ -357,9 +363,8 @@ fn versions_queues_services_bad_gossip_and_unresponsive_nodes_are_reported() {
     );
     let messages: Vec<_> = found.iter().map(|one| one.what.as_str()).collect();
     assert!(
-        messages.contains(
-            &"nodes have different versions: 0.1.0 (qmesh/1): attic, cellar; 0.2.0 (qmesh/1): hall"
-        ),
+        messages
+            .contains(&"nodes have different versions: 0.1 (qmesh/1): attic, cellar; 0.2 (qmesh/1): hall"),
         "{messages:#?}"
     );
     assert!(

@@ -35,7 +35,7 @@ struct Manifest {
     #[serde(deserialize_with = "Option::deserialize")]
     messages: Option<u64>,
     has_policy: bool,
-    /// The checksum of the state of the policy, such as aborts. Commit cc31c7e8 neither writes nor reads that.
+    /// The checksum of the state of the policy, such as aborts. Backups of 0.1.3 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     policy_checksum: Option<String>,
 }

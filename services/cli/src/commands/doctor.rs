@@ -17,7 +17,6 @@ use crate::{
         identity,
     },
     operator_dir::{self, OperatorDir},
-    release::Release,
     session_path::SessionPath,
 };
 
@@ -53,7 +52,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         Some(named) if flags.cert.is_none() => authority::client_of(&named),
         _ => identity::client_identity(flags)?,
     };
-    let mut client = args.target.connect_to_newest(&caller).await?;
+    let mut client = args.target.connect_as(&caller).await?;
     if let Some(name) = &args.forget {
         return forget(client, name, output).await;
     }
@@ -71,7 +70,6 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     for (service, error) in &diagnosis.unchecked {
         tracing::warn!(target: "qmesh::cli", error, "{service} is not checked");
     }
-    warn_of_outdated_node(client.node(), &diagnosis);
     let found = &diagnosis.findings;
     client.close().await;
     let paths = args.paths.then(|| paths(&diagnosis));
@@ -97,18 +95,6 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
 }
 
-/// Warns if the node through which the others were queried may have dropped parts of their reports.
-fn warn_of_outdated_node(node: &str, diagnosis: &Diagnosis) {
-    let is_outdated = diagnosis.nodes.get(node).is_some_and(|about| Release::of(about).is_outdated());
-    if is_outdated && diagnosis.nodes.len() > 1 {
-        tracing::warn!(
-            target: "qmesh::cli",
-            "{node} is older than this command, and may hide the versions and findings of upgraded nodes; \
-             if there are any, name one with --node"
-        );
-    }
-}
-
 /// Compares the mesh with what the operator's directories know, and keeps a copy of a newer policy there.
 async fn forgotten(
     client: &mut ControlClient,
@@ -119,11 +105,12 @@ async fn forgotten(
     let known: Vec<_> = dirs.iter().flat_map(|dir| dir.revocations(credentials)).collect();
     // Ask again, so that a change during the diagnosis does not look like a loss.
     let (own, mut found) = (client.about().await?, Vec::new());
-    let newest = diagnosis.nodes.values().chain([&own]).filter_map(qmesh::About::policy_number).max();
-    let is_current = own.policy_number() == newest && newest > Some(0);
+    let newest =
+        diagnosis.nodes.values().map(qmesh::About::policy_number).fold(own.policy_number(), u64::max);
+    let is_current = own.policy_number() == newest && newest > 0;
     let status = if is_current { Some(client.policy_status().await?) } else { None };
-    found.extend(dirs.iter().find_map(|dir| dir.forgotten_policy(newest.unwrap_or(0), status.as_ref())));
-    let lists = if own.revocations.is_some() { client.revocations().await? } else { Vec::new() };
+    found.extend(dirs.iter().find_map(|dir| dir.forgotten_policy(newest, status.as_ref())));
+    let lists = client.revocations().await?;
     // The node may also have the lists of CAs that this command does not trust.
     let enforced: Vec<_> = lists.iter().filter_map(|list| credentials.read_revocations(list).ok()).collect();
     found.extend(operator_dir::forgotten_revocations(&own.node, &known, &enforced));
@@ -188,8 +175,7 @@ fn paths(diagnosis: &Diagnosis) -> Vec<SessionPath<'_>> {
 fn versions(diagnosis: &Diagnosis) -> BTreeMap<&str, Vec<&str>> {
     let mut versions = BTreeMap::<_, Vec<_>>::new();
     for (node, about) in &diagnosis.nodes {
-        let version = about.release.as_ref().unwrap_or(&about.version);
-        versions.entry(version.as_str()).or_default().push(node.as_str());
+        versions.entry(about.version.as_str()).or_default().push(node.as_str());
     }
     versions
 }

@@ -91,7 +91,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     editor.node.close().await;
     report(has_changed, &status, output)?;
     if let Some(why) = status.too_old.get(&drained.node) {
-        let what = format!("{} keeps its keys, and only newer callers avoid it: {why}", drained.node);
+        let what = format!("{} keeps its keys: {why}", drained.node);
         return Err(Problem::new(Exit::Failed, what).into());
     }
     if !is_done {

@@ -58,7 +58,7 @@ const UNRESPONSIVE_NAMES_MAX: usize = 8;
 /// # Errors
 /// No node responds.
 pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let mut client = args.target.connect_for_reports().await?;
+    let mut client = args.target.connect().await?;
     let (mut merge, mut columns) = (EventMerger::new(), Columns::default());
     let mut known = read_new(&mut client, &mut merge, output).await?;
     warn_of_unresponsive(&merge, output);

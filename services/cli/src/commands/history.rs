@@ -39,7 +39,7 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let since = args.since.min(HistoryRequest::default().since);
     let request = HistoryRequest { service: args.service, since, step: since / BARS };
-    let mut client = args.target.connect_for_reports().await?;
+    let mut client = args.target.connect().await?;
     let history = client.history(&request).await;
     client.close().await;
     let history = history?;

@@ -72,7 +72,7 @@ struct Instance<'a> {
 /// No node responds, the view or action does not exist, or its call fails.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let caller = act_as(client_identity(&args.target.identity)?, args.client.as_deref())?;
-    let mut client = args.target.connect_to_newest(&caller).await?;
+    let mut client = args.target.connect_as(&caller).await?;
     let services = client.inspected().await?;
     match &args.service {
         Some(name) => Box::pin(open(&mut client, &caller, find(&services, name)?, &args, output)).await?,

@@ -91,7 +91,7 @@ struct Unread {
 /// # Errors
 /// No node responds, or there is no node or service of a given name.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let mut client = args.target.connect_for_reports().await?;
+    let mut client = args.target.connect().await?;
     let filter = args.filter(&mut client, output).await?;
     let mut reader = Reader { filter, cursors: BTreeMap::new(), notices: BTreeSet::new(), output };
     let mut columns = Columns::default();

@@ -59,7 +59,7 @@ struct TapState {
 /// # Errors
 /// No node responds, or all nodes refuse to show their calls.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let mut client = args.target.connect_for_reports().await?;
+    let mut client = args.target.connect().await?;
     let mut service = args.service.clone().or_else(|| args.only.clone()).unwrap_or_default();
     if !service.is_empty() {
         match services::find(&mut client, &service).await? {

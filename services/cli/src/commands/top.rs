@@ -55,7 +55,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
         let what = "`qmesh top` needs the terminal size, but this terminal does not report it";
         return Err(Problem::usage(what).hint("set the size, for example: stty cols 80 rows 24").into());
     }
-    let mut client = target.connect_for_reports().await?;
+    let mut client = target.connect().await?;
     // The `Window` holds the nodes' recent reports, from which the rates are computed.
     let mut window = Window::new();
     let first = client.rates(&mut window).await?;
@@ -88,7 +88,7 @@ struct SnapshotJson {
 }
 
 async fn print_snapshot(target: &Target) -> anyhow::Result<ExitCode> {
-    let mut client = target.connect_for_reports().await?;
+    let mut client = target.connect().await?;
     let mut window = Window::new();
     client.rates(&mut window).await?;
     sleep(REFRESH_INTERVAL).await;
@@ -166,7 +166,7 @@ async fn poll_rates(
         if sender.send(update).await.is_err() {
             return;
         }
-        if is_lost && let Ok(found) = target.connect_for_reports().await {
+        if is_lost && let Ok(found) = target.connect().await {
             client = found;
         }
     }
@@ -179,7 +179,7 @@ async fn poll_findings(target: &Target, sender: mpsc::Sender<Update>) {
         let found = async {
             let mut client = match cached.take() {
                 Some(client) => client,
-                None => target.connect_for_reports().await?,
+                None => target.connect().await?,
             };
             let diagnosis = client.diagnose().await?;
             cached = Some(client);

@@ -101,7 +101,7 @@ pub(crate) struct Args {
 /// # Errors
 /// No node responds, or no node has retained the trace.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let mut client = args.target.connect_for_reports().await?;
+    let mut client = args.target.connect().await?;
     let done = match &args.id {
         Some(id) => {
             show(&mut client, id, if args.spans { Detail::Spans } else { Detail::Calls }, output).await

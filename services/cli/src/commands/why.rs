@@ -34,7 +34,7 @@ pub(crate) struct Args {
 /// # Errors
 /// No node responds, or no node has retained the trace.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let mut client = args.target.connect_for_reports().await?;
+    let mut client = args.target.connect().await?;
     let spans = retained::spans(&mut client, &args.id, output).await;
     client.close().await;
     let spans = spans?;
@@ -127,7 +127,7 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
     if attempt.candidates.len() > 1 {
         let mut table = Table::new(["    CANDIDATE", "LATENCY", "STATE", ""]).droppable(&["LATENCY"]);
         for candidate in &attempt.candidates {
-            table.row(row(candidate, attempt));
+            table.row(row(candidate));
         }
         table.print()?;
         if attempt.candidates_left_out > 0 {
@@ -210,10 +210,9 @@ fn explain_choice(choice: &str) -> Option<&'static str> {
     })
 }
 
-fn row(candidate: &Candidate, attempt: &Attempt) -> [TableCell; 4] {
+fn row(candidate: &Candidate) -> [TableCell; 4] {
     let shade = if candidate.state == "connected" { Shade::Good } else { Shade::Warning };
-    let is_known = attempt.choice.is_some() && candidate.score > 0;
-    let latency = if is_known { text::duration_us(candidate.score) } else { String::new() };
+    let latency = if candidate.score > 0 { text::duration_us(candidate.score) } else { String::new() };
     let chosen = if candidate.chosen { "chosen" } else { "" };
     [
         TableCell::new(format!("    {}", candidate.node), Shade::Plain),

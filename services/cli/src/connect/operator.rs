@@ -59,7 +59,7 @@ impl OperatorArgs {
     pub(crate) async fn connect(&self) -> anyhow::Result<ControlClient> {
         let caller =
             if self.dir.is_some() { self.root()?.1 } else { client_identity(&self.target.identity)? };
-        self.target.connect_to_newest(&caller).await
+        self.target.connect_as(&caller).await
     }
 
     /// Like [`Target::reconnect`].
@@ -77,7 +77,7 @@ impl OperatorArgs {
             Some(operator) => operator,
             None => self.root()?,
         };
-        let node = self.target.connect_to_newest(&caller).await?;
+        let node = self.target.connect_as(&caller).await?;
         Ok((node, key, OperatorDir::new(&dir, caller.identity.mesh())))
     }
 

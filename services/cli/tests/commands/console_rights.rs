@@ -1,4 +1,4 @@
-//! What a console may do, without a credential and under the rules of earlier releases.
+//! What a console may do, without a credential and under rules that name only the methods behind its pages.
 
 use std::fs;
 
@@ -65,7 +65,7 @@ async fn a_console_without_a_token_deletes_state_only_after_an_opt_in() {
 }
 
 #[tokio::test]
-async fn the_console_rules_of_a7e3c939_still_open_their_pages_and_no_more() {
+async fn rules_for_the_underlying_methods_open_their_pages_and_no_more() {
     let host = Host::new();
     let rules = r#"
         [[allow]]

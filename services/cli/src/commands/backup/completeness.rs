@@ -10,10 +10,7 @@ use std::{
     path::PathBuf,
 };
 
-use qmesh::{
-    ControlClient,
-    files::{self, Access},
-};
+use qmesh::files::{self, Access};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     text,
@@ -23,7 +20,6 @@ use crate::{
     commands::state::instances::{Instances, MeshTarget, unusable_store},
     connect::identity::client_identity,
     parse::names,
-    release::Release,
 };
 
 /// The services of a backup.
@@ -34,8 +30,6 @@ pub(super) struct Inventory {
     file: PathBuf,
     /// The nodes that could not be asked which services they remember.
     unasked: BTreeSet<String>,
-    /// The highest policy number among the upgraded nodes, and a node that has it.
-    newest_policy: Option<(u64, String)>,
 }
 
 impl Inventory {
@@ -46,13 +40,13 @@ impl Inventory {
             Some(cert) => cert.with_file_name(name),
             None => flags.data_dir.path.join(name),
         };
-        Ok(Self { servers, file, unasked: BTreeSet::new(), newest_policy: None })
+        Ok(Self { servers, file, unasked: BTreeSet::new() })
     }
 
     /// Fails if the mesh or the last backup has had another service, unless `--without` names its node.
     pub(super) async fn check(&mut self, instances: &mut Instances, mesh: &MeshTarget) -> anyhow::Result<()> {
         let mut known = Vec::from_iter(self.last()?);
-        for (node, check) in instances.newest().await?.backup_checks().await? {
+        for (node, check) in instances.entry.backup_checks().await? {
             match check {
                 Ok(check) => {
                     if let Some(service) =
@@ -61,7 +55,6 @@ impl Inventory {
                         return Err(unusable_store(service, &node).into());
                     }
                     known.extend(check.absent_stores);
-                    self.newest_policy = self.newest_policy.take().max(Some((check.policy_number, node)));
                 }
                 Err(_) if mesh.without.contains(&node) => {}
                 Err(failure) => {
@@ -116,19 +109,6 @@ impl Inventory {
     fn describe_unasked_nodes(&self) -> String {
         let nodes = names::join(self.unasked.iter().map(String::as_str));
         format!("{nodes} could not be asked whether a node with data has shut down")
-    }
-
-    /// Says what the policy of `source` lacks, if that node is too old to have the newest one.
-    pub(super) async fn check_policy(&self, source: &mut ControlClient) -> anyhow::Result<Option<String>> {
-        let about = source.about().await?;
-        let known = about.policy_number().unwrap_or_default();
-        Ok(match &self.newest_policy {
-            Some((number, node)) if *number > known && Release::of(&about).is_outdated() => Some(format!(
-                "the newest policy: {node} has it, but this command reaches only older nodes, such as {}",
-                about.node
-            )),
-            _ => None,
-        })
     }
 
     fn last(&self) -> Result<BTreeMap<String, String>, Problem> {

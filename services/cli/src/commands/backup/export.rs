@@ -161,12 +161,9 @@ async fn write(args: &Args, directory: &Path, output: OutputFormat) -> anyhow::R
         policy_checksum: None,
     };
     let mut unsaved_policy = None;
-    if let Some(inventory) = &inventory {
-        let source = instances.newest().await?;
-        let outdated = Box::pin(inventory.check_policy(source)).await?;
-        let why = Box::pin(policy::save(source, directory, &mut manifest)).await?;
-        unsaved_policy =
-            outdated.or_else(|| why.map(|why| format!("the policy's drains, rollouts and aborts: {why}")));
+    if inventory.is_some() {
+        let why = Box::pin(policy::save(&mut instances.entry, directory, &mut manifest)).await?;
+        unsaved_policy = why.map(|why| format!("the policy's drains, rollouts and aborts: {why}"));
     }
     let mut files = Vec::new();
     for service in instances.services.keys() {

@@ -94,8 +94,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let mut facts = json!(manifest);
     facts["lacks_policy"] = (!has_policy).into();
     report(&facts, &manifest.summary("restored"), output)?;
-    let reports = async { instances.newest().await?.abouts().await };
-    let abouts = Box::pin(reports).await.context("the restore is complete, but a later query failed")?;
+    let abouts =
+        instances.entry.abouts().await.context("the restore is complete, but a later query failed")?;
     instances.close().await;
     for service in BTreeSet::from_iter(abouts.values().flatten().flat_map(About::paused_services)) {
         output::notice(

@@ -114,11 +114,7 @@ async fn reports(node: &mut ControlClient) -> BTreeMap<String, Result<Certificat
             .into_iter()
             .map(|(name, report)| (name, report.map_err(|why| why.detail().to_owned())))
             .collect(),
-        Err(error) => {
-            tracing::debug!(target: "qmesh::cli", %error, "no certificate reports");
-            let why = "it did not forward the query: its version of qmesh may be too old".to_owned();
-            BTreeMap::from([(node.node().to_owned(), Err(why))])
-        }
+        Err(error) => BTreeMap::from([(node.node().to_owned(), Err(error.to_string()))]),
     }
 }
 

@@ -128,7 +128,7 @@ pub(super) async fn adopt_newer_list(
                 authority.take_revocations(&list)?;
             }
         }
-        Err(error) => notice(&format!("{error}: the node may be running an older version"), output),
+        Err(error) => notice(&format!("cannot read the mesh's revocation list: {error}"), output),
     }
     Ok(())
 }
@@ -167,12 +167,11 @@ async fn wait_for_all(node: &mut ControlClient, list: &RevocationList) -> anyhow
         let mut propagation = Propagation::default();
         for (name, about) in node.abouts().await? {
             let why = match about.map(|about| about.revocations) {
-                Ok(Some(lists)) if lists.get(&authority) >= Some(&list.number()) => {
+                Ok(lists) if lists.get(&authority) >= Some(&list.number()) => {
                     propagation.enforcing.push(name);
                     continue;
                 }
-                Ok(Some(_)) => "it has an older list".to_owned(),
-                Ok(None) => "its version of qmesh does not enforce revocations: upgrade it".to_owned(),
+                Ok(_) => "it has an older list".to_owned(),
                 Err(failure) => failure.to_string(),
             };
             propagation.lagging.push((name, why));

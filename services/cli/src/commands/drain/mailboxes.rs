@@ -43,7 +43,7 @@ pub(super) async fn locate(node: &mut ControlClient, drained: &str) -> anyhow::R
     })
 }
 
-/// Checks that the instances whose cooperation a handover needs respond, and are new enough.
+/// Checks that the instances whose cooperation a handover needs respond.
 pub(super) async fn check(
     node: &mut ControlClient,
     drained: &str,
@@ -72,11 +72,7 @@ pub(super) async fn check(
     {
         return Err(unchecked(why).into());
     }
-    let mut needed = reports.iter().filter(|it| it.node == drained || it.is_shared == Some(true));
-    let Some(old) = needed.find(|it| it.silent.is_none() && !it.follows_drains) else { return Ok(()) };
-    let what = format!("the version of qmesh on {} does not move mailboxes in a drain", old.node);
-    let hint = format!("upgrade it, or stop {drained} instead, which hands them over");
-    Err(Problem::new(Exit::Failed, what).hint(hint).into())
+    Ok(())
 }
 
 /// The reports of all mailbox instances, or why the call has failed.

@@ -17,11 +17,7 @@ use super::{
     print::report,
 };
 use crate::{
-    connect::{
-        self, Target,
-        identity::{NamedIdentity, client_identity},
-        newer_node::{self, Extent},
-    },
+    connect::{self, Target, identity::client_identity},
     stock_calls::{TIMEOUTS, serving_nodes},
 };
 
@@ -55,11 +51,6 @@ pub(crate) struct Instances {
     pub(crate) services: BTreeMap<String, Vec<String>>,
     /// By node.
     connections: BTreeMap<String, Connection>,
-    caller: NamedIdentity,
-    /// Whether a command has needed the [`newest`](Self::newest) node.
-    has_searched: bool,
-    /// The result of that search, if it is newer than `entry`.
-    newer: Option<ControlClient>,
 }
 
 pub(super) async fn pause(args: PauseArgs, is_paused: bool, output: OutputFormat) -> anyhow::Result<()> {
@@ -93,8 +84,7 @@ impl Instances {
     pub(crate) async fn connect(target: &Target, wanted: Option<&[String]>) -> anyhow::Result<Self> {
         let caller = client_identity(&target.identity)?;
         let entry = Box::pin(target.connect_as(&caller)).await?;
-        let (services, connections) = (BTreeMap::new(), BTreeMap::new());
-        let mut this = Self { entry, services, connections, caller, has_searched: false, newer: None };
+        let mut this = Self { entry, services: BTreeMap::new(), connections: BTreeMap::new() };
         let served = this.entry.services().await?;
         let all =
             served.iter().filter_map(|service| Some(service.name.strip_prefix(STATE_PREFIX)?.to_owned()));
@@ -106,8 +96,7 @@ impl Instances {
             };
             for node in nodes {
                 if !this.connections.contains_key(&node) {
-                    let client =
-                        Box::pin(connect::to_node_known_by(&mut this.entry, &this.caller, &node)).await?;
+                    let client = Box::pin(connect::to_node_known_by(&mut this.entry, &caller, &node)).await?;
                     this.connections.insert(node.clone(), Connection { client, admin: admin.clone() });
                 }
                 let methods = this.at(&service, &node).client.methods(&admin, TIMEOUTS.answer).await?;
@@ -115,9 +104,6 @@ impl Instances {
                     BTreeSet::from_iter(methods.map_err(Problem::from)?.into_iter().map(|it| it.name));
                 // The name of an ordinary service may have the same prefix.
                 if wanted.is_some() || ["show", "export"].iter().all(|it| methods.contains(*it)) {
-                    let too_old =
-                        Problem::new(Exit::NotSent, format!("{node} runs an older version of qmesh"));
-                    anyhow::ensure!(methods.contains("hold"), too_old.hint("upgrade that node first"));
                     let nodes = this.services.entry(service.clone()).or_default();
                     nodes.extend((!nodes.contains(&node)).then_some(node));
                 }
@@ -126,25 +112,9 @@ impl Instances {
         Ok(this)
     }
 
-    /// The node to ask for the policy and for the reports of others. An older node may lack a part of
-    /// either, so this searches all nodes, even if the user has named one.
-    pub(crate) async fn newest(&mut self) -> Result<&mut ControlClient, ControlError> {
-        if !self.has_searched {
-            self.newer =
-                Box::pin(newer_node::search(&mut self.entry, &self.caller, Extent::AllNodes)).await?;
-            self.has_searched = true;
-        }
-        Ok(self.newer.as_mut().unwrap_or(&mut self.entry))
-    }
-
-    /// The nodes that have stopped responding. One may be listed twice.
+    /// The nodes that have stopped responding.
     pub(crate) async fn dead_nodes(&mut self) -> Result<Vec<NodeInfo>, ControlError> {
-        let mut dead = self.newest().await?.about().await?.gone;
-        // Nodes before 0.1.2 soon forget a dead node, and do not pass it on to those that start later.
-        if self.newer.is_some() {
-            dead.extend(self.entry.about().await?.gone);
-        }
-        Ok(dead)
+        Ok(self.entry.about().await?.gone)
     }
 
     /// Fails if a node with one of the covered services has stopped responding. It may still write to a shared
@@ -174,7 +144,7 @@ impl Instances {
         &mut self,
         is_covered: impl Fn(&str) -> bool,
     ) -> anyhow::Result<()> {
-        for (node, about) in self.newest().await?.abouts().await? {
+        for (node, about) in self.entry.abouts().await? {
             // The directory still has the services of a node that does not answer.
             let mut services = about.iter().flat_map(About::services_with_stores);
             if let Some(service) = services.find(|it| is_covered(it) && !self.services.contains_key(*it)) {
@@ -235,8 +205,7 @@ impl Instances {
     }
 
     pub(crate) async fn close(self) {
-        let clients =
-            self.connections.into_values().map(|it| it.client).chain([self.entry]).chain(self.newer);
+        let clients = self.connections.into_values().map(|it| it.client).chain([self.entry]);
         join_all(clients.map(ControlClient::close)).await;
     }
 }

@@ -56,7 +56,7 @@ pub(super) struct Attempt {
     pub(super) tried: Vec<String>,
     /// Whether the client is pinned to one endpoint.
     pub(super) pinned: bool,
-    /// The load balancer step that chose the endpoint. Older nodes do not report it.
+    /// The load balancer step that chose the endpoint.
     pub(super) choice: Option<String>,
     /// The rules of the mesh's policy that have decided the attempt.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -69,7 +69,7 @@ pub(super) struct Attempt {
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Candidate {
     pub(super) node: String,
-    /// The endpoint's latency in microseconds, or 0 if unknown. Older nodes report a unitless score instead.
+    /// The endpoint's latency in microseconds, or 0 if unknown.
     pub(super) score: u64,
     pub(super) state: String,
     pub(super) chosen: bool,

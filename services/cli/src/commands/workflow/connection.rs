@@ -150,7 +150,7 @@ impl Connection {
     ) -> Result<T, Problem> {
         let response = self.client.call(service, method, arguments, TIMEOUTS.answer).await;
         let response = response.map_err(|error| Problem::new(Exit::Unknown, error.to_string()))?;
-        let response = response.map_err(|error| explain_old_node(problem(error), service, method))?;
+        let response = response.map_err(problem)?;
         serde_json::from_value(response).map_err(|why| {
             Problem::new(Exit::Failed, format!("the response of {service}/{method} is invalid: {why}"))
         })
@@ -172,19 +172,6 @@ pub(super) async fn served(target: &Target) -> anyhow::Result<Vec<String>> {
         return Err(Problem::new(Exit::NotSent, "no node serves a workflow").hint(hint).into());
     }
     Ok(workflows)
-}
-
-/// All workflows have the same methods, so only a program with an older qmesh lacks one.
-fn explain_old_node(problem: Problem, service: &str, method: &str) -> Problem {
-    if problem.fact("failure")["reason"] != "UnknownMethod" {
-        return problem;
-    }
-    let advice = "build the workflow's program with this version of qmesh";
-    let problem = problem.with_message(format!("an instance of {service} is too old for `{method}`"));
-    match method {
-        "search" => problem.hint(advice).add_hint("until then, select runs only by id or by --status"),
-        _ => problem.hint(advice),
-    }
 }
 
 /// A service's error keeps its status code as the fact `code`.

@@ -41,8 +41,8 @@ impl Filter {
         self.status.is_empty() && !self.needs_search()
     }
 
-    /// Whether it has a condition besides the status. Otherwise `list` is enough, which commit cc31c7e8 and the
-    /// access rules written for it know.
+    /// Whether it has a condition besides the status. Otherwise `list` is enough, so the access rules need not
+    /// allow `search`.
     pub(super) const fn needs_search(&self) -> bool {
         !self.attribute.is_empty()
             || self.run_version.is_some()
