@@ -10,7 +10,6 @@ mod files;
 pub(crate) mod fuzzing;
 #[cfg(feature = "mdns")]
 mod mdns;
-#[cfg(not(feature = "dns"))]
 mod system_dns;
 
 use std::{io, net::SocketAddr, path::PathBuf};
@@ -19,8 +18,6 @@ use qmesh_transport::Address;
 
 #[cfg(feature = "mdns")]
 pub use self::mdns::Mdns;
-#[cfg(not(feature = "dns"))]
-use self::system_dns as dns;
 
 /// A source of node addresses.
 #[derive(Clone, Debug)]
@@ -74,6 +71,20 @@ pub enum SeedError {
 }
 
 impl SeedSource {
+    /// Checks that this program can use the source.
+    ///
+    /// # Errors
+    /// The source names a DNS server, and the program lacks the feature `dns`.
+    pub fn validate(&self) -> Result<(), SeedError> {
+        match self {
+            Self::Dns { host, server: Some(_), .. } if !cfg!(feature = "dns") => Err(SeedError::Dns {
+                host: host.clone(),
+                source: "querying a specific DNS server needs the feature `dns` of qmesh".into(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the source's current addresses, sorted and without duplicates. This node's own address may be
     /// among them.
     ///
@@ -83,9 +94,13 @@ impl SeedSource {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn resolve(&self) -> Result<Vec<Address>, SeedError> {
+        self.validate()?;
         let mut addresses = match self {
             Self::Addresses(addresses) => addresses.clone(),
+            #[cfg(feature = "dns")]
             Self::Dns { host, port, server } => dns::resolve(host, *port, *server).await?,
+            #[cfg(not(feature = "dns"))]
+            Self::Dns { host, port, .. } => system_dns::resolve(host, *port).await?,
             #[cfg(feature = "mdns")]
             Self::Mdns(mdns) => mdns.found()?,
             Self::Files(data) => files::read(data.clone()).await?,
@@ -100,8 +115,13 @@ impl SeedSource {
     ///
     /// # Cancel safety
     /// This method is cancel safe.
+    #[cfg_attr(
+        not(feature = "dns"),
+        expect(clippy::unused_async, reason = "only that feature sends a query")
+    )]
     pub async fn is_known(&self) -> bool {
         match self {
+            #[cfg(feature = "dns")]
             Self::Dns { host, server, .. } => dns::exists(host, *server).await,
             _ => true,
         }

@@ -314,7 +314,7 @@ impl NodeBuilder {
     }
 
     async fn assemble(mut self) -> Result<Node, StartError> {
-        self.config.validate()?;
+        self.validate()?;
         let identity = self.identity.take().ok_or_else(|| StartError::NoIdentity(self.name.clone()))?;
         let root = self.data_dir.take().or_else(|| identity.data_dir().map(PathBuf::from));
         if !self.may_number_name
@@ -392,6 +392,12 @@ impl NodeBuilder {
         crate::control::history::keep(&inner);
         publish_addresses(&inner, initial_addresses).await?;
         Ok(node)
+    }
+
+    fn validate(&self) -> Result<(), StartError> {
+        self.config.validate()?;
+        self.seeds.iter().try_for_each(SeedSource::validate)?;
+        Ok(())
     }
 
     fn peer_store(&mut self, credentials: &Credentials, data_dir: Option<&DataDir>) -> PeerStore {

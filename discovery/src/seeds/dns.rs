@@ -14,7 +14,7 @@ use hickory_resolver::{
 };
 use qmesh_transport::Address;
 
-use super::SeedError;
+use super::{SeedError, system_dns};
 
 /// Returns a QUIC address with `port` for each IP address of `host`.
 pub(super) async fn resolve(
@@ -22,6 +22,10 @@ pub(super) async fn resolve(
     port: u16,
     server: Option<SocketAddr>,
 ) -> Result<Vec<Address>, SeedError> {
+    // hickory rejects some names that the system resolves, such as a container's with an underscore.
+    if server.is_none() && (Name::from_utf8(host).is_err() || system_config().is_none()) {
+        return system_dns::resolve(host, port).await;
+    }
     let found = lookup(host, port, server).await;
     found.map_err(|source| SeedError::Dns { host: host.to_owned(), source: source.into() })
 }
@@ -49,9 +53,6 @@ pub(super) async fn exists(host: &str, server: Option<SocketAddr>) -> bool {
 }
 
 async fn lookup(host: &str, port: u16, server: Option<SocketAddr>) -> Result<Vec<Address>, NetError> {
-    if server.is_none() && system_config().is_none() {
-        return Ok(tokio::net::lookup_host((host, port)).await?.map(Address::quic).collect());
-    }
     match resolver(server)?.lookup_ip(host).await {
         Ok(found) => Ok(found.iter().map(|ip| Address::quic(SocketAddr::new(ip, port))).collect()),
         // A name without addresses means that the mesh has no nodes yet.
@@ -97,14 +98,4 @@ fn config_for(server: SocketAddr) -> ResolverConfig {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_link_local_name_server_is_left_to_the_system_resolver() {
-        let needs_system_resolver =
-            |server: &str| has_link_local_server(&config_for(server.parse().unwrap()));
-        assert!(needs_system_resolver("[fe80::1]:53"));
-        assert!(!needs_system_resolver("[2001:db8::1]:53") && !needs_system_resolver("127.0.0.53:53"));
-    }
-}
+mod tests;

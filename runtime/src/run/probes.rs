@@ -51,3 +51,44 @@ impl Probes {
         }
     }
 }
+
+#[cfg(all(test, unix, feature = "telemetry"))]
+mod tests {
+    use std::time::Duration;
+
+    use qmesh_discovery::SeedSource;
+    use qmesh_transport::{Authority, Identity, MemoryNetwork};
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::events::MeshEvent;
+
+    /// The name of a headless Service in Kubernetes has no addresses until its first pod is ready.
+    #[tokio::test]
+    async fn a_first_node_is_ready_although_the_system_resolver_finds_no_address_of_its_seed() {
+        // No query can hold a label of 64 bytes, so none is sent. The name also reaches the system's resolver
+        // with the feature `dns`.
+        let host = format!("{}.invalid.", "a".repeat(64));
+        let node = Node::builder("first")
+            .identity(Identity::issued_by(&Authority::ephemeral("test").unwrap()))
+            .memory(&MemoryNetwork::new(0))
+            .seeds(SeedSource::Dns { host, port: 4433, server: None });
+        let node = node.start().await.unwrap();
+        let probes = Probes::default();
+        probes.watch(&node);
+
+        let mut events = node.events();
+        let failed_lookup = async {
+            loop {
+                if let MeshEvent::SeedSilent { why, .. } = &events.next().await.unwrap().event {
+                    return why.clone();
+                }
+            }
+        };
+        let why = timeout(Duration::from_secs(30), failed_lookup).await.unwrap();
+        assert!(why.contains("failed to lookup address information"), "{why}");
+        assert_eq!(probes.check("/livez"), Some(true));
+        assert_eq!(probes.check("/readyz"), Some(true));
+        node.shutdown().await;
+    }
+}
