@@ -44,7 +44,7 @@ impl Error {
         *self == Self::deleted()
     }
 
-    /// It has no variant of its own, because earlier gateways must understand it. So its text must not change.
+    /// It has no variant of its own, because gateways of 0.1.4 must understand it. So its text must not change.
     pub(crate) fn deleted() -> Self {
         Self::Denied("the document was deleted; discard this copy of it".to_owned())
     }

@@ -74,12 +74,6 @@ impl<T: Transport> Backups<T> {
 }
 
 impl<F> Spool<F> {
-    /// Whether all instances can read only new messages. Otherwise there may be only one pass.
-    #[must_use]
-    pub fn is_incremental(&self) -> bool {
-        self.survey.order_epochs.iter().all(Option::is_some)
-    }
-
     /// Fails if a mailbox may have got a message that precedes the last one in the spool.
     fn check_order(&self, now: &Survey) -> Result<(), BackupError> {
         if let Some(node) = now.view.lost_since(&self.survey.view) {

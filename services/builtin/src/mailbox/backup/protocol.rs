@@ -68,10 +68,8 @@ pub struct Status {
     pub(super) names: Vec<String>,
     /// The current time on the instance's clock.
     pub(super) unix_ms: u64,
-    /// While this stays the same, each new message follows all others of its mailbox. Older versions lack it, and
-    /// ignore [`Wanted::copied`].
-    #[serde(default)]
-    pub(super) order_epoch: Option<String>,
+    /// While this stays the same, each new message follows all others of its mailbox.
+    pub(super) order_epoch: String,
 }
 
 /// An instance's view of mailbox ownership.

@@ -133,7 +133,7 @@ impl Instance {
                 .map(|after| next_names(non_empty().map(|queues| &*queues.name), after))
                 .unwrap_or_default(),
             unix_ms: unix_ms(&self.node),
-            order_epoch: Some(format!("{:x}", state.order_epoch)),
+            order_epoch: format!("{:x}", state.order_epoch),
         })
     }
 }

@@ -33,7 +33,7 @@ pub(super) struct Survey {
     pub(super) messages: u64,
     pub(super) unix_ms: u64,
     /// The [`Status::order_epoch`] of each instance.
-    pub(super) order_epochs: Vec<Option<String>>,
+    pub(super) order_epochs: Vec<String>,
 }
 
 /// Decides when to stop retrying.

@@ -229,7 +229,7 @@ impl Mailboxes {
 
     /// Copies until few messages remain.
     async fn prepare_for_hold(mut self) -> anyhow::Result<Self> {
-        for _ in 0..if self.spool.is_incremental() { PASSES_MAX } else { 0 } {
+        for _ in 0..PASSES_MAX {
             let started = Instant::now();
             Box::pin(self.update()).await?;
             if started.elapsed() < SHORT_PASS {
