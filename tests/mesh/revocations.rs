@@ -171,8 +171,8 @@ async fn revocations_by_two_copies_of_the_ca_apply_to_the_whole_mesh() {
     let [office, safe] = two_copies(dir.path());
     let identity = Identity::issued_by(&office);
     let node = |name: &str| mesh.node(name).identity(identity.clone());
-    let first = mesh.node("node-0").start().await.unwrap();
-    let second = mesh.node("node-1").start().await.unwrap();
+    let first = node("node-0").start().await.unwrap();
+    let second = node("node-1").start().await.unwrap();
     let thieves = [node("attic").start().await.unwrap(), node("cellar").start().await.unwrap()];
     wait_for_members(&[&first, &second], &["attic", "cellar", "node-0", "node-1"], secs(10)).await;
     // Neither copy of the CA has the revocation list of the other copy, and the newer list arrives first.
