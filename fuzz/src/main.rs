@@ -21,12 +21,14 @@ mod plain;
 mod procfile;
 #[path = "../../services/cli/src/commands/call/signature.rs"]
 mod signature;
+#[path = "../../services/cli/src/parse/text_stream.rs"]
+mod text_stream;
 #[path = "../../services/cli/src/parse/trace_id.rs"]
 mod trace_id;
 
 use std::{env, process, sync::LazyLock};
 
-use qmesh::__cli::parse::{self, addresses, durations, encoding, names};
+use qmesh::__cli::parse::{self, addresses, durations, names};
 
 type Decoder = fn(&[u8]);
 
@@ -88,7 +90,7 @@ fn cli_values(bytes: &[u8]) {
     for value in json::Values::new(bytes).flatten() {
         serde_json::from_str::<serde::de::IgnoredAny>(&value).expect("each piece is one JSON value");
     }
-    let Ok(text) = &encoding::read(bytes) else { return };
+    let Ok(text) = &qmesh::files::decode(bytes) else { return };
     drop((addresses::parse_nodes(text), addresses::parse_dns_names(text), addresses::parse_metrics(text)));
     drop((durations::parse_seconds(text), durations::parse_milliseconds(text), moments::parse_moment(text)));
     drop((procfile::parse(text), procfile::parse_copies(text), env_file::parse(text)));

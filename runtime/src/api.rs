@@ -134,6 +134,9 @@ pub mod metrics {
 pub mod outside {
     #[cfg(feature = "websocket")]
     pub use qmesh_transport::outside::WebConnector;
+    /// Exported for the store.
+    #[doc(hidden)]
+    pub use qmesh_transport::outside::pem_certificates;
     pub use qmesh_transport::outside::{
         PortCertificate, PortTls, QuicArrival, QuicConnection, QuicEnd, QuicPort, QuicReader, QuicStream,
         QuicVisitor, QuicWriter, SecuredStream, accept_https, gopher_pipe, wrong_port,

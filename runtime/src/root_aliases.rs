@@ -2,9 +2,6 @@
 //!
 //! This list is closed: a new name goes into its topic module only.
 
-/// For the command line.
-pub use qmesh_transport::Utf8Reader;
-
 #[cfg(feature = "console")]
 pub use crate::diagnostics::{Console, ConsoleError, OpenConsole};
 #[cfg(feature = "telemetry")]

@@ -1,10 +1,11 @@
-//! Creates files, and replaces them atomically and durably.
+//! Reads files up to a limit, creates them, and replaces them atomically and durably.
 //!
 //! A reader sees the old content or the new one. Once a synced write has returned, a power failure does not undo it,
 //! provided that the system can sync a directory, which Windows cannot. All functions block.
 
 #[cfg(unix)]
 pub(crate) mod owner;
+mod reading;
 
 use std::{
     fs::{self, DirBuilder, File},
@@ -12,6 +13,8 @@ use std::{
     path::{Path, PathBuf},
     time::Duration,
 };
+
+pub use self::reading::{BYTES_MAX, decode, read, read_from, read_text};
 
 const DRAFT_PREFIX: &str = ".qmesh-draft-";
 /// A draft that has not changed for this long was left by a process that died.

@@ -50,9 +50,8 @@ use std::{
 use parking_lot::Mutex;
 
 pub use self::name::is_name;
-pub(crate) use self::pem::{
-    certificates as pem_certificates, private_key as pem_private_key, text as pem_text,
-};
+pub use self::pem::certificates as pem_certificates;
+pub(crate) use self::pem::private_key as pem_private_key;
 pub use self::{
     authority::Authority,
     credentials::Credentials,

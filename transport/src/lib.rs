@@ -71,8 +71,7 @@
 //!   `memory` drive it.
 //! - `memory`: in-process sessions, with a state machine that simulates the network (`network`) and a task
 //!   that drives it (`shared`).
-//! - `backoff`, `files`, `panic`: retry delays, durable replacement of files, and panic messages, for all crates.
-//! - `text`: decodes UTF-8 and UTF-16, for PEM files and the CLI.
+//! - `backoff`, `files`, `panic`: retry delays, reading and replacing files, and panic messages, for all crates.
 //! - `fuzzing`: one fuzz target per decoder, compiled only for tests and fuzzers.
 
 mod session;
@@ -110,7 +109,6 @@ mod websocket;
 mod backoff;
 pub mod files;
 mod panic;
-mod text;
 
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
@@ -126,9 +124,6 @@ pub use self::announced::dial_announced;
 pub use self::scheduler::{is_scheduled, run_watchdog, schedule, yield_to_ready};
 #[cfg(all(unix, feature = "stdio"))]
 pub use self::stdio::StdioEndpoint;
-/// Exported for the CLI.
-#[doc(hidden)]
-pub use self::text::Utf8Reader;
 #[cfg(feature = "websocket")]
 pub use self::websocket::{HttpProxy, ParseProxyError, WebCertificate, WebConfig};
 pub use self::{

@@ -32,6 +32,9 @@ pub use self::{
     port_tls::PortTls,
     web::accept_https,
 };
+/// Exported for the store.
+#[doc(hidden)]
+pub use crate::identity::pem_certificates;
 pub use crate::quic::{
     outsider::{QuicConnection, QuicEnd, QuicReader, QuicWriter},
     port::{QuicArrival, QuicPort, QuicStream, QuicVisitor},

@@ -7,31 +7,38 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use qmesh_transport::Address;
+use qmesh_transport::{Address, files};
 
 use super::SeedError;
 
-/// Maximum bytes to read from one file. A few addresses need far less.
-const FILE_BYTES_MAX: u64 = 16 << 10;
-
-/// Reads `<data>/nodes/*/address` and `<data>/seeds` on a blocking thread.
+/// Reads `<data>/seeds` and `<data>/nodes/*/address` on a blocking thread.
 pub(super) async fn read(data: PathBuf) -> Result<Vec<Address>, SeedError> {
-    let path = data.join("nodes");
+    let path = data.clone();
     let read = tokio::task::spawn_blocking(move || read_all(&data)).await;
-    read.unwrap_or_else(|panic| Err(io::Error::other(panic)))
-        .map_err(|source| SeedError::Files { path, source })
+    read.unwrap_or_else(|panic| Err(SeedError::Files { path, source: io::Error::other(panic) }))
 }
 
-fn read_all(data: &Path) -> io::Result<Vec<Address>> {
-    let seeds = data.join("seeds");
-    let mut addresses = if seeds.exists() { read_address_file(&seeds) } else { Vec::new() };
+fn read_all(data: &Path) -> Result<Vec<Address>, SeedError> {
+    let path = data.join("seeds");
+    let seeds = read_address_file(&path).map_err(|source| SeedError::Files { path, source })?;
+    let nodes = read_nodes(data).map_err(|source| SeedError::Files { path: data.join("nodes"), source })?;
+    Ok([seeds, nodes].concat())
+}
+
+fn read_nodes(data: &Path) -> io::Result<Vec<Address>> {
+    let mut addresses = Vec::new();
     let entries = match fs::read_dir(data.join("nodes")) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(addresses),
         entries => entries?,
     };
     let owner = owner_of(&fs::metadata(data)?);
     for entry in entries {
-        addresses.extend(addresses_to_dial(read_address_file(&entry?.path().join("address")), owner));
+        let path = entry?.path().join("address");
+        // A power failure can leave a damaged file, which must not hide the other nodes.
+        match read_address_file(&path) {
+            Ok(of_node) => addresses.extend(addresses_to_dial(of_node, owner)),
+            Err(error) => log_skipped(&path, &error),
+        }
     }
     Ok(addresses)
 }
@@ -71,16 +78,21 @@ fn owner_of(_file: &fs::Metadata) -> Option<u32> {
     None
 }
 
-/// Reads the addresses in one file. If a node is just starting or stopping, its file may be missing
-/// or half written; then the readable part is used.
-fn read_address_file(path: &Path) -> Vec<Address> {
-    let mut text = String::new();
-    let read = fs::File::open(path)
-        .and_then(|file| io::Read::read_to_string(&mut io::Read::take(file, FILE_BYTES_MAX), &mut text));
-    if let Err(error) = read {
-        tracing::debug!(target: "qmesh::discovery", path = %path.display(), %error, "cannot read the address file");
+/// Reads the addresses in one file. A file that is missing or belongs to another user has none, while one that is too
+/// large or not text is an error.
+fn read_address_file(path: &Path) -> io::Result<Vec<Address>> {
+    match files::read_text(path, files::BYTES_MAX) {
+        Ok(text) => Ok(addresses_in(&text).collect()),
+        Err(error) if matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::InvalidData) => Err(error),
+        Err(error) => {
+            log_skipped(path, &error);
+            Ok(Vec::new())
+        }
     }
-    addresses_in(&text).collect()
+}
+
+fn log_skipped(path: &Path, error: &io::Error) {
+    tracing::debug!(target: "qmesh::discovery", path = %path.display(), %error, "cannot read the address file");
 }
 
 /// The addresses in `text`, one per line. Other lines are skipped.
@@ -93,6 +105,16 @@ mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
     use super::*;
+
+    #[test]
+    fn a_seed_file_is_read_whole_or_refused() {
+        let data = tempfile::tempdir().unwrap();
+        let seeds = data.path().join("seeds");
+        fs::write(&seeds, format!("\u{feff}{}", "quic://127.0.0.1:1\r\n".repeat(1000))).unwrap();
+        assert_eq!(read_all(data.path()).unwrap().len(), 1000);
+        fs::write(&seeds, b"# M\xfcller\nquic://127.0.0.1:1\n").unwrap();
+        assert!(matches!(read_all(data.path()), Err(SeedError::Files { path, .. }) if path == seeds));
+    }
 
     #[test]
     fn a_node_is_dialled_at_its_socket_or_else_at_its_ports() {

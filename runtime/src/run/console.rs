@@ -9,9 +9,10 @@ use clap::{ArgAction, Args};
 
 use crate::{
     console::{Console, ConsoleError, OpenConsole},
+    files,
     handle::Node,
     run::{
-        parse::{addresses::HttpAddress, encoding, paths, switches},
+        parse::{addresses::HttpAddress, paths, switches},
         problem::ProgramError,
     },
 };
@@ -82,7 +83,7 @@ impl ConsoleArgs {
                     ProgramError::usage(why).hint("deny `client/console` the calls `state.*/*` in a rule")
                 );
             }
-            let token = encoding::read_file(file).map_err(|error| {
+            let token = files::read_text(file, files::BYTES_MAX).map_err(|error| {
                 ProgramError::failed(format!("cannot read the token in {}: {error}", file.display()))
             })?;
             console = console.token(token.trim());

@@ -41,7 +41,7 @@ impl Policy {
     /// # Errors
     /// The first mistake, with its line.
     pub fn parse(text: &str) -> Result<Self> {
-        let lines = text.trim_start_matches('\u{feff}').trim_end().lines();
+        let lines = text.trim_end().lines();
         let source: String = lines.flat_map(|line| [line.trim_end(), "\n"]).collect();
         if source.len() > POLICY_FILE_BYTES_MAX {
             let what = format!("the policy exceeds {POLICY_FILE_BYTES_MAX} bytes: use patterns with *");

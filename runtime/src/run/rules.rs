@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use crate::{
+    files,
     handle::Node,
-    run::{parse::encoding, problem::ProgramError},
+    run::problem::ProgramError,
     service::access::authorize::{RuleSource, Rules},
 };
 
@@ -15,7 +16,7 @@ const EXAMPLE: &str = "`qmesh serve --help` shows an example";
 /// # Errors
 /// Fails if the file is unreadable or invalid. The error gives the location and a fix.
 pub fn read(path: &Path) -> Result<Rules, ProgramError> {
-    let text = encoding::read_file(path).map_err(|error| {
+    let text = files::read_text(path, files::BYTES_MAX).map_err(|error| {
         ProgramError::usage(format!("cannot read the rules in {}: {error}", path.display())).hint(EXAMPLE)
     })?;
     let rules: Rules = toml::from_str(&text).map_err(|error| {

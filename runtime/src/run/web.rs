@@ -5,7 +5,7 @@ use std::{env, path::PathBuf};
 use clap::Args;
 use qmesh_transport::{HttpProxy, ParseProxyError, WebCertificate, WebConfig};
 
-use crate::run::parse::{encoding, paths};
+use crate::{files, run::parse::paths};
 
 /// A node's WebSocket settings.
 #[derive(Clone, Debug, Default, Args)]
@@ -35,7 +35,7 @@ struct Pem(String, PathBuf);
 /// Reads a PEM file. This runs while the flags are parsed, so that a read error names the flag.
 fn parse_pem_file(typed: &str) -> Result<Pem, String> {
     let path = paths::trimmed(typed.into());
-    encoding::read_pem(path.as_ref())
+    files::read_text(path.as_ref(), files::BYTES_MAX)
         .map(|text| Pem(text, path.into()))
         .map_err(|error| format!("the file cannot be read: {error}"))
 }

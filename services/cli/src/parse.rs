@@ -11,6 +11,7 @@ pub(crate) mod pairs;
 pub(crate) mod plain;
 pub(crate) mod procfile;
 pub(crate) mod stock;
+pub(crate) mod text_stream;
 pub(crate) mod trace_id;
 
-pub(crate) use qmesh::__cli::parse::{addresses, durations, encoding, paths};
+pub(crate) use qmesh::__cli::parse::{addresses, durations, paths};

@@ -1,17 +1,18 @@
 //! Parses and displays message payloads and headers.
 
-use std::path::PathBuf;
+use std::{
+    io::{self, ErrorKind},
+    path::{Path, PathBuf},
+};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use qmesh_services::{Content, topics::Header};
+use qmesh::files;
+use qmesh_services::{Content, mailbox::PAYLOAD_BYTES_MAX, topics::Header};
 use qmesh_terminal::exit::Problem;
-use tokio::io::{AsyncRead, AsyncReadExt as _};
+use tokio::task::spawn_blocking;
 
 use crate::parse::paths;
-
-/// Maximum payload size. One extra byte is read to detect an oversized payload.
-const PAYLOAD_BYTES_MAX: u64 = qmesh_services::mailbox::PAYLOAD_BYTES_MAX as u64;
 
 /// The payload and the headers of a message.
 #[derive(Debug, clap::Args)]
@@ -33,26 +34,27 @@ impl PayloadArgs {
     /// # Errors
     /// The file cannot be read, or is too large for any message.
     pub(crate) async fn read(&self) -> anyhow::Result<Bytes> {
-        match (&self.text, &self.file) {
-            (Some(text), _) if text != "-" => Ok(text.clone().into()),
-            (_, Some(path)) => {
-                let file = tokio::fs::File::open(path).await;
-                read_all(file.map_err(|error| Problem::usage(format!("{}: {error}", path.display())))?).await
-            }
-            _ => read_all(tokio::io::stdin()).await,
+        if let Some(text) = self.text.as_ref().filter(|text| *text != "-") {
+            return Ok(text.clone().into());
         }
+        let file = self.file.clone();
+        spawn_blocking(move || read_bytes(file.as_deref())).await?.map(Bytes::from)
     }
 }
 
-async fn read_all(from: impl AsyncRead + Unpin) -> anyhow::Result<Bytes> {
-    let mut bytes = Vec::new();
-    from.take(PAYLOAD_BYTES_MAX + 1).read_to_end(&mut bytes).await.context("the payload cannot be read")?;
-    if bytes.len() as u64 > PAYLOAD_BYTES_MAX {
-        return Err(Problem::usage("the payload has more than 4 MiB")
-            .hint("send it in several messages")
-            .into());
+/// Reads the file, or else standard input.
+fn read_bytes(file: Option<&Path>) -> anyhow::Result<Vec<u8>> {
+    let read = match file {
+        Some(path) => files::read(path, PAYLOAD_BYTES_MAX),
+        None => files::read_from(&mut io::stdin(), PAYLOAD_BYTES_MAX),
+    };
+    match (read, file) {
+        (Err(error), _) if error.kind() == ErrorKind::FileTooLarge => {
+            Err(Problem::usage("the payload has more than 4 MiB").hint("send it in several messages").into())
+        }
+        (Err(error), Some(path)) => Err(Problem::usage(format!("{}: {error}", path.display())).into()),
+        (read, _) => read.context("the payload cannot be read"),
     }
-    Ok(bytes.into())
 }
 
 fn parse_header(typed: &str) -> Result<Header, String> {

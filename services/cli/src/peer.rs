@@ -1,8 +1,9 @@
 //! Connects a command to a qtalk peer.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
 use anyhow::Context as _;
+use qmesh::files;
 use qmesh_qtalk::{Address, Codec, Dialect, Dialer, Handlers, Peer, PeerConfig, Session};
 use qmesh_terminal::exit::{Exit, Problem};
 
@@ -40,8 +41,9 @@ pub(crate) fn dialer(
     authorities: Option<&Path>,
     token: Option<&Path>,
 ) -> anyhow::Result<Dialer> {
-    let read =
-        |path: &Path| fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()));
+    let read = |path: &Path| {
+        files::read_text(path, files::BYTES_MAX).with_context(|| format!("cannot read {}", path.display()))
+    };
     let mut dialer = Dialer::new();
     if *address == Address::Stdio {
         return Err(Problem::usage("cannot dial stdio:").hint("write tcp://HOST:PORT, for example").into());

@@ -10,11 +10,11 @@ use std::{
 };
 
 use qmesh::{
-    __cli::parse::{durations, encoding, paths},
-    Node, NodeRef, ProgramError, RuleError, Rules,
+    __cli::parse::{durations, paths},
+    Node, NodeRef, ProgramError, RuleError, Rules, files,
 };
 use qmesh_qtalk::Address;
-use qmesh_schema::Lock;
+use qmesh_schema::{LOCK_FILE_BYTES_MAX, Lock};
 
 use self::callers::CallerArgs;
 use crate::{
@@ -103,10 +103,6 @@ pub fn parse_address(input: &str) -> Result<SocketAddr, String> {
 
 fn file_error(path: &Path, why: impl Display) -> ProgramError {
     ProgramError::usage(format!("{}: {why}", path.display()))
-}
-
-fn read(path: &Path) -> Result<String, ProgramError> {
-    encoding::read_file(path).map_err(|error| file_error(path, error))
 }
 
 impl GatewayArgs {
@@ -232,7 +228,8 @@ impl GatewayArgs {
         let Some(path) = self.gateway_contracts.as_deref().or_else(default_path) else {
             return Ok(Lock::default());
         };
-        Lock::parse(&read(path)?).map_err(|why| file_error(path, why))
+        let text = files::read_text(path, LOCK_FILE_BYTES_MAX).map_err(|error| file_error(path, error))?;
+        Lock::parse(&text).map_err(|why| file_error(path, why))
     }
 }
 

@@ -18,12 +18,7 @@ mod source;
 mod tokens;
 mod validity;
 
-use std::{
-    fmt, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::SystemTime,
-};
+use std::{fmt, path::PathBuf, sync::Arc, time::SystemTime};
 
 use qmesh::{Caller, NodeRef, PeerIdentity};
 use tokio_util::task::AbortOnDropHandle;
@@ -31,7 +26,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::{
     claims::{Claims, Expected, Unverified},
     keys::KeySet,
-    origin::{Reader, TextFile},
+    origin::TextFile,
     rejection::{Rejection, RejectionLog},
     source::{Content as _, Source, Stale},
     tokens::Tokens,
@@ -55,7 +50,6 @@ pub struct Callers {
     jwt: Option<Jwt>,
     /// The name given to clients without credentials, if they are admitted.
     without_proof: Option<Caller>,
-    reader: Option<Reader>,
     rejections: Arc<RejectionLog>,
 }
 
@@ -107,7 +101,7 @@ impl Callers {
     /// # Errors
     /// The file cannot be read, or as [`tokens`](Self::tokens).
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Result<Self, CallersError> {
-        self.token_file = Some(Arc::new(Source::file(TextFile { path: path.into(), reader: self.reader })?));
+        self.token_file = Some(Arc::new(Source::file(TextFile { path: path.into() })?));
         Ok(self)
     }
 
@@ -127,7 +121,7 @@ impl Callers {
     /// # Errors
     /// A URL, the key file or the CA certificates are invalid. An unreachable issuer is not an error.
     pub fn jwt_issuer(mut self, issuer: JwtIssuer) -> Result<Self, CallersError> {
-        self.jwt = Some(Jwt { keys: Arc::new(issuer.open_keys(self.reader)?), expected: issuer.expected });
+        self.jwt = Some(Jwt { keys: Arc::new(issuer.open_keys()?), expected: issuer.expected });
         Ok(self)
     }
 
@@ -142,13 +136,6 @@ impl Callers {
         self.without_proof =
             Some(Caller::outside(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(invalid_name)?);
         Ok(self)
-    }
-
-    /// Reads the files of later calls with this function. The CLI also accepts UTF-16. Not a stable API.
-    #[doc(hidden)]
-    pub fn read_files_with(mut self, reader: fn(&Path) -> io::Result<String>) -> Self {
-        self.reader = Some(reader);
-        self
     }
 
     /// Starts reloading the token file and the key set on `node`. A listener keeps the result while its port

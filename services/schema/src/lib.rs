@@ -33,7 +33,7 @@ pub use convert::{
 pub use graphql::graphql;
 pub use http_rules::{HttpRule, HttpRules};
 pub use json_schema::json_schema;
-pub use lock::{Lock, LockError};
+pub use lock::{LOCK_FILE_BYTES_MAX, Lock, LockError};
 pub use openapi::{openapi, openapi_of};
 pub use protobuf::{
     soundness::descriptor_pool,

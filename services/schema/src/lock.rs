@@ -12,6 +12,8 @@ use serde_json::{Map, Value};
 use self::numbers::Numbers;
 use crate::{Contract, ContractError};
 
+/// Maximum size of a lock file that a program reads.
+pub const LOCK_FILE_BYTES_MAX: usize = 256 << 20;
 /// The version of the format.
 const VERSION: u64 = 1;
 
@@ -84,7 +86,7 @@ struct StoredOrigin {
 // === impl Lock ===
 
 impl Lock {
-    /// Reads the text of a file. It may begin with a byte order mark, and its lines may end in CRLF.
+    /// Reads the text of a file. Its lines may end in CRLF.
     ///
     /// # Errors
     /// The input is not a lock file of a known version, or its numbers conflict.
@@ -94,7 +96,6 @@ impl Lock {
         struct Head {
             version: u64,
         }
-        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         if let Some(index) = text.lines().position(|line| line.starts_with("<<<<<<<")) {
             return Err(LockError::Conflict { line: index + 1 });
         }

@@ -30,7 +30,7 @@ impl Export {
 
     /// Reads the objects that follow each other in a text.
     pub(crate) fn parse(text: &str) -> impl Iterator<Item = Result<Self, String>> {
-        let all = serde_json::Deserializer::from_str(text.trim_start_matches('\u{feff}')).into_iter();
+        let all = serde_json::Deserializer::from_str(text).into_iter();
         all.map(|export| export.map_err(|why| format!("it is not from `qmesh workflow export`: {why}")))
     }
 

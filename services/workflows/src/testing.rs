@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use qmesh::{Identity, Node, StartError, identity::Authority, net::MemoryNetwork};
+use qmesh::{Identity, Node, StartError, files, identity::Authority, net::MemoryNetwork};
 
 use crate::{driver::Driver, execution::Execution, export::Export, server::WorkflowServer};
 
@@ -41,7 +41,9 @@ pub async fn replay(server: WorkflowServer, exported: &str) -> Result<usize, Rep
 
 async fn replay_on(node: &Node, server: WorkflowServer, exported: &str) -> Result<usize, ReplayError> {
     let (settings, mut count) = (Arc::new(server.settings), 0);
-    for export in Export::parse(exported) {
+    // The program has read the file itself, so the text may begin with a byte order mark.
+    let exported = files::decode(exported.as_bytes()).map_err(|why| ReplayError::Invalid(why.to_string()))?;
+    for export in Export::parse(&exported) {
         let export = export.map_err(ReplayError::Invalid)?;
         let (history, Export { workflow, id, run, .. }) = (export.history(), export);
         if workflow != *server.name {

@@ -3,12 +3,12 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, Write},
     path::Path,
     time::SystemTime,
 };
 
-use super::{IdentityError, pem};
+use super::IdentityError;
 use crate::files::{self, Access, Draft};
 
 /// An inter-process lock on a directory, released on drop.
@@ -31,38 +31,32 @@ pub(super) fn lock_beside(path: &Path) -> Result<Lock, IdentityError> {
     lock(path.parent().unwrap_or(path))
 }
 
-/// Reads a file into a string. Returns `None` if the file does not exist.
+/// Reads a text file. Returns `None` if the file does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(pem::text(&bytes))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(file_error(path, error)),
-    }
+    if_present(path, files::read_text(path, files::BYTES_MAX))
 }
 
-/// Like [`read`], with the modification time of the same contents, even if the file is replaced meanwhile.
+/// Reads a text file that must exist.
+pub(super) fn read_existing(path: &Path) -> Result<String, IdentityError> {
+    files::read_text(path, files::BYTES_MAX).map_err(|source| file_error(path, source))
+}
+
+/// Like [`read`], for a file whose damage the caller handles. A file that is not text counts as empty.
+pub(super) fn read_damaged_as_empty(path: &Path) -> Result<Option<String>, IdentityError> {
+    let bytes = if_present(path, files::read(path, files::BYTES_MAX))?;
+    Ok(bytes.map(|bytes| files::decode(&bytes).unwrap_or_default()))
+}
+
+/// Like [`read_damaged_as_empty`], with the modification time of the same contents, even if the file is replaced
+/// meanwhile.
 pub(super) fn read_with_modification_time(
     path: &Path,
 ) -> Result<Option<(String, SystemTime)>, IdentityError> {
     let read = File::open(path).and_then(|mut file| {
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        Ok((pem::text(&bytes), file.metadata()?.modified()?))
+        let bytes = files::read_from(&mut file, files::BYTES_MAX)?;
+        Ok((files::decode(&bytes).unwrap_or_default(), file.metadata()?.modified()?))
     });
-    match read {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => read.map(Some).map_err(|error| file_error(path, error)),
-    }
-}
-
-/// Reads a file that must exist into a string.
-pub(super) fn read_existing(path: &Path) -> Result<String, IdentityError> {
-    read_bytes(path).map(|bytes| pem::text(&bytes))
-}
-
-/// Reads a file that must exist.
-pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, IdentityError> {
-    fs::read(path).map_err(|source| file_error(path, source))
+    if_present(path, read)
 }
 
 /// Writes a file atomically with mode 0600. Readers see either the old or the new contents. The file is
@@ -116,6 +110,13 @@ pub(super) fn ensure_dir(dir: &Path) -> Result<(), IdentityError> {
 }
 
 // === helpers ===
+
+fn if_present<T>(path: &Path, read: io::Result<T>) -> Result<Option<T>, IdentityError> {
+    match read {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| file_error(path, error)),
+    }
+}
 
 fn file_error(path: &Path, source: io::Error) -> IdentityError {
     IdentityError::File { path: path.to_owned(), source }

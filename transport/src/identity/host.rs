@@ -294,13 +294,14 @@ pub(super) fn store_seeds(dir: &Path, addresses: &[Address]) -> Result<(), Ident
 /// Creates a `.gitignore` file, so that the keys are not committed by accident.
 pub(super) fn keep_out_of_git(dir: &Path) -> Result<(), IdentityError> {
     let ignore = dir.join(".gitignore");
-    if files::read(&ignore)?.is_some() {
+    if files::read_damaged_as_empty(&ignore)?.is_some() {
         return Ok(());
     }
-    let written = files::lock(&dir.join(AUTHORITY)).and_then(|_lock| match files::read(&ignore)? {
-        Some(_) => Ok(()),
-        None => files::write(&ignore, "*\n"),
-    });
+    let written =
+        files::lock(&dir.join(AUTHORITY)).and_then(|_lock| match files::read_damaged_as_empty(&ignore)? {
+            Some(_) => Ok(()),
+            None => files::write(&ignore, "*\n"),
+        });
     match written {
         // Ignore the error: clients with read-only access do not need the file.
         Err(IdentityError::File { source, .. }) if is_read_only_error(&source) => Ok(()),
@@ -341,7 +342,7 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
     let key = read_or_create_key(&dir.join(KEY_FILE))?;
     let certificate_path = dir.join(CERTIFICATE_FILE);
     // If the certificate is corrupt or comes from an older CA, issue a new one. Only the key has to be kept.
-    let stored = files::read(&certificate_path)?.unwrap_or_default();
+    let stored = files::read_damaged_as_empty(&certificate_path)?.unwrap_or_default();
     let existing = Credentials::from_pem(&stored, &key.to_pem(), authority.certificate_pem()).ok();
     let mut options = IssueOptions { key: Some(key), ..IssueOptions::new(name, Role::Node) };
     if let Some(existing) = existing {

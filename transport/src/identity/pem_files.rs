@@ -6,7 +6,6 @@ use parking_lot::Mutex;
 
 use super::{
     Credentials, IdentityError, Revocations, authority::CERTIFICATE_FILE, credentials::check_owner, files,
-    pem,
 };
 use crate::crypto::digest;
 
@@ -86,13 +85,13 @@ impl PemFiles {
 impl Parsed {
     /// Reads the files, and parses them unless they equal `previous`.
     fn read(paths: &[PathBuf; 3], previous: Option<&Self>) -> Result<Self, IdentityError> {
-        let [certificate, key, authority] = paths.each_ref().map(|path| files::read_bytes(path));
+        let [certificate, key, authority] = paths.each_ref().map(|path| files::read_existing(path));
         let contents = [certificate?, key?, authority?];
-        let hash = digest::digest(&digest::SHA256, &contents.join(&0));
+        let hash = digest::digest(&digest::SHA256, contents.join("\0").as_bytes());
         if let Some(previous) = previous.filter(|previous| previous.hash.as_ref() == hash.as_ref()) {
             return Ok(previous.clone());
         }
-        let [certificate, key, authority] = contents.map(|bytes| pem::text(&bytes));
+        let [certificate, key, authority] = contents;
         Ok(Self { hash, credentials: Credentials::from_pem(&certificate, &key, &authority)? })
     }
 }

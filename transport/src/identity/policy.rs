@@ -219,7 +219,7 @@ impl Operator {
     /// # Errors
     /// The grant is damaged, or belongs to another key or CA.
     pub fn new(credentials: Credentials, grant: &str) -> Result<Self, PolicySignatureError> {
-        let lines = grant.trim_start_matches('\u{feff}').split(['\n', '\r']).map(str::trim);
+        let lines = grant.split(['\n', '\r']).map(str::trim);
         let grant: String = lines.filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect();
         let grant = Grant::verified(&grant, credentials.mesh(), credentials.authorities())
             .map_err(PolicySignatureError::of)?;

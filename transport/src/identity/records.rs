@@ -81,14 +81,15 @@ impl Authority {
     pub fn records(&self) -> Result<IssueRecords, IdentityError> {
         let mut records = IssueRecords { certificates: Vec::new(), since: Some(SystemTime::now()) };
         let Some(dir) = self.dir() else { return Ok(records) };
-        let since = files::read(&dir.join(SINCE_FILE))?.and_then(|since| since.trim().parse::<u32>().ok());
+        let since = files::read_damaged_as_empty(&dir.join(SINCE_FILE))?
+            .and_then(|since| since.trim().parse::<u32>().ok());
         if let Some(secs) = since {
             records.since = (secs > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_secs(secs.into()));
         }
         let (trust, lists) = (Trust::new(self.mesh(), self.roots())?, self.lists()?);
         for path in record_files(&dir.join(RECORDS_DIR))? {
             // Another process may have removed the file.
-            let Some(text) = files::read(&path)? else { continue };
+            let Some(text) = files::read_damaged_as_empty(&path)? else { continue };
             let record = self.parse_record(&pem::certificates(&text), &trust, &lists).ok_or_else(|| {
                 let source =
                     io::Error::new(io::ErrorKind::InvalidData, "not a certificate: delete this file");
@@ -168,7 +169,7 @@ fn record_name(name: &str, id: NodeId) -> String {
 fn write_record(dir: &Path, file: &str, certificate_pem: &str) -> Result<(), IdentityError> {
     let (records, since, now) = (dir.join(RECORDS_DIR), dir.join(SINCE_FILE), SystemTime::now());
     let _lock = files::lock(&records)?;
-    if files::read(&since)?.is_none() {
+    if files::read_damaged_as_empty(&since)?.is_none() {
         files::write(&since, &format!("{}\n", unix(now).as_secs()))?;
     }
     let path = records.join(file);
@@ -183,7 +184,7 @@ fn remove_outdated(records: &Path, now: SystemTime) -> Result<(), IdentityError>
     for path in record_files(records)? {
         // Parse only old files: a certificate is written before it expires.
         if fs::metadata(&path).and_then(|file| file.modified()).is_ok_and(is_outdated) {
-            let chain = pem::certificates(&files::read_existing(&path)?);
+            let chain = pem::certificates(&files::read_damaged_as_empty(&path)?.unwrap_or_default());
             let validity = chain.first().and_then(|own| Validity::of(own).ok());
             if validity.is_some_and(|validity| is_outdated(validity.not_after)) {
                 files::remove(&path)?;

@@ -1,7 +1,7 @@
 //! The certificate that a port presents to external clients.
 
 use std::{
-    fmt, fs, io,
+    fmt, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -69,8 +69,8 @@ impl PortCertificate {
             files::write(&follow_links(key)?, generated.signing_key.serialize_der(), Access::DirectoryOwner)?;
             files::write(&follow_links(certificate)?, generated.cert.der(), Access::Default)?;
         }
-        let key = PrivateKeyDer::try_from(fs::read(key)?).map_err(invalid)?;
-        Self::new(vec![fs::read(certificate)?.into()], key)
+        let key = PrivateKeyDer::try_from(files::read(key, files::BYTES_MAX)?).map_err(invalid)?;
+        Self::new(vec![files::read(certificate, files::BYTES_MAX)?.into()], key)
     }
 
     /// Generates a self-signed certificate for `localhost`, for clients that do not verify certificates.

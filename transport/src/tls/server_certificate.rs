@@ -1,7 +1,7 @@
 //! A server certificate that is not the node's own, and its reloading from files.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -19,7 +19,8 @@ use tokio::time::Instant;
 
 use crate::{
     crypto::default_provider,
-    identity::{pem_certificates, pem_private_key, pem_text},
+    files,
+    identity::{pem_certificates, pem_private_key},
 };
 
 /// Minimum time between two reads of a port's certificate files.
@@ -66,9 +67,8 @@ impl ServerCertificate {
         let with_path = |path: &Path, error: io::Error| {
             io::Error::new(error.kind(), format!("{}: {error}", path.display()))
         };
-        let read = |path: &Path| {
-            fs::read(path).map(|bytes| pem_text(&bytes)).map_err(|error| with_path(path, error))
-        };
+        let read =
+            |path: &Path| files::read_text(path, files::BYTES_MAX).map_err(|error| with_path(path, error));
         Self::from_pem(&read(chain)?, &read(key)?).map_err(|error| with_path(chain, error))
     }
 

@@ -1,14 +1,14 @@
 //! The file from which the CAs for `wss` servers are reloaded.
 
 use std::{
-    fs, io,
+    io,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError},
 };
 
 use rustls::RootCertStore;
 
-use crate::identity::{pem_certificates, pem_text};
+use crate::{files, identity::pem_certificates};
 
 /// A PEM file with CA certificates. Clones share their state.
 #[derive(Clone, Debug)]
@@ -44,7 +44,7 @@ impl AuthorityFile {
     }
 
     fn read(&self) -> io::Result<String> {
-        let text = pem_text(&fs::read(&self.path)?);
+        let text = files::read_text(&self.path, files::BYTES_MAX)?;
         match RootCertStore::empty().add_parsable_certificates(pem_certificates(&text)) {
             (1.., 0) => Ok(text),
             _ => Err(io::Error::other("the file must have valid PEM certificates")),

@@ -9,11 +9,9 @@ use std::{
 use super::setting::{Origin, Setting, read_variable, variable};
 use crate::{
     collections::SortErased,
+    files,
     run::{
-        parse::{
-            encoding,
-            names::{self, Match},
-        },
+        parse::names::{self, Match},
         problem::ProgramError,
         toml_file::{self, Entry, SyntaxError, Value},
     },
@@ -59,7 +57,7 @@ impl SettingsFile {
     /// Fails if the file cannot be read, is not TOML, or has an unknown key.
     pub(super) fn find(named: Option<&Path>) -> Result<Option<Self>, ProgramError> {
         let path = named.unwrap_or_else(|| Path::new(DEFAULT_PATH));
-        match encoding::read_file(path) {
+        match files::read_text(path, files::BYTES_MAX) {
             Ok(text) => Self::parse(path, &text).map(Some),
             Err(error) if named.is_none() && error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => {

@@ -1,8 +1,8 @@
 //! Opens the connections to a receiver, with TLS if its endpoint asks for it.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
 
-use qmesh_transport::{VisitorStream, outside::WebConnector};
+use qmesh_transport::{VisitorStream, files, outside::WebConnector};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
@@ -33,7 +33,8 @@ impl Connector {
 /// `authorities`, or else the system's.
 pub(super) fn tls_client(authorities: Option<&Path>, protocol: &str) -> io::Result<WebConnector> {
     if let Some(path) = authorities {
-        let client = fs::read_to_string(path).and_then(|pem| WebConnector::new(Some(&pem), protocol));
+        let client =
+            files::read_text(path, files::BYTES_MAX).and_then(|pem| WebConnector::new(Some(&pem), protocol));
         return client.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())));
     }
     let system = rustls_native_certs::load_native_certs();

@@ -1,14 +1,17 @@
 //! Reads the text of the demo, and splits it into batches of lines.
 
-use std::{fs, path::Path};
+use std::path::Path;
 
 use anyhow::{Context as _, bail};
-use qmesh::__cli::parse::encoding;
+use qmesh::files;
 
 use crate::words::{self, Counts};
 
 /// The text that is used if no file is named.
 const DEFAULT_TEXT: &str = include_str!("notes.txt");
+
+/// Maximum size of the file. The demo holds its text in memory.
+const INPUT_BYTES_MAX: usize = 256 << 20;
 
 /// The text is repeated until it has this many lines.
 const LINES_MIN: usize = 20_000;
@@ -39,23 +42,20 @@ impl Input {
     pub(crate) fn read(file: Option<&Path>, batch: Option<usize>) -> anyhow::Result<Self> {
         let (title, text) = match file {
             Some(path) => {
-                let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-                // Input that cannot be decoded is counted as raw bytes.
-                let bytes = encoding::read(&bytes[..]).map_or(bytes, String::into_bytes);
-                (path.display().to_string(), bytes)
+                let text = files::read_text(path, INPUT_BYTES_MAX);
+                let text = text.with_context(|| format!("cannot read {}", path.display()))?;
+                (path.display().to_string(), text)
             }
             None => {
                 let times = LINES_MIN.div_ceil(DEFAULT_TEXT.lines().count());
-                ("the text that comes with qmesh".to_owned(), DEFAULT_TEXT.repeat(times).into_bytes())
+                ("the text that comes with qmesh".to_owned(), DEFAULT_TEXT.repeat(times))
             }
         };
         Self::split(title, &text, batch)
     }
 
-    /// Splits a text into batches. Line ends survive the lossy conversion, so the number of lines is right
-    /// even if the file is not UTF-8.
-    fn split(title: String, text: &[u8], batch: Option<usize>) -> anyhow::Result<Self> {
-        let text = String::from_utf8_lossy(text);
+    /// Splits a text into batches.
+    fn split(title: String, text: &str, batch: Option<usize>) -> anyhow::Result<Self> {
         let lines: Vec<_> = text.split_inclusive('\n').map(str::to_owned).collect();
         if lines.is_empty() {
             bail!("{title} is empty: there is nothing to count");
@@ -107,7 +107,7 @@ fn split_into_batches(lines: Vec<String>, lines_max: usize) -> Vec<Vec<String>> 
 mod tests {
     use super::*;
 
-    fn split(text: &[u8], batch: Option<usize>) -> anyhow::Result<Input> {
+    fn split(text: &str, batch: Option<usize>) -> anyhow::Result<Input> {
         Input::split("text".to_owned(), text, batch)
     }
 
@@ -121,15 +121,17 @@ mod tests {
     #[test]
     fn the_batches_concatenate_to_the_original_text() {
         let text = "a\r\n\nb \n".repeat(100) + "no end of line";
-        let input = split(text.as_bytes(), Some(3)).unwrap();
+        let input = split(&text, Some(3)).unwrap();
         assert_eq!(input.batches.concat().concat(), text);
         assert_eq!(input.count().lines, 301);
     }
 
     #[test]
-    fn invalid_utf8_keeps_its_lines() {
-        let input = split(&b"\xff\xfe \x00\n".repeat(150), None).unwrap();
-        assert_eq!(input.count().lines, 150);
+    fn a_file_that_is_not_text_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, b"caf\xe9\n".repeat(150)).unwrap();
+        let error = Input::read(Some(file.path()), None).unwrap_err();
+        assert!(format!("{error:#}").contains("save it as UTF-8"), "{error:#}");
     }
 
     #[test]
@@ -141,13 +143,13 @@ mod tests {
 
     #[test]
     fn unsuitable_input_is_rejected_with_the_reason() {
-        let check = |text: &[u8], batch, expected: &str| {
+        let check = |text: &str, batch, expected: &str| {
             let error = split(text, batch).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         };
-        check(b"", None, "text is empty");
-        check(&b"x\n".repeat(60), None, "60 lines, which make 60 calls");
-        check(&b"x\n".repeat(600), Some(50), "which make 12 calls");
-        check(&[b'x'; BATCH_BYTES_MAX + 1], None, "line 1 of text is over 512 KiB");
+        check("", None, "text is empty");
+        check(&"x\n".repeat(60), None, "60 lines, which make 60 calls");
+        check(&"x\n".repeat(600), Some(50), "which make 12 calls");
+        check(&"x".repeat(BATCH_BYTES_MAX + 1), None, "line 1 of text is over 512 KiB");
     }
 }

@@ -11,14 +11,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use qmesh::files;
 use qmesh_terminal::{
     exit::{Exit, Problem},
     text,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::parse::encoding;
 
 /// The format of the directory. Later versions of qmesh must still be able to read it.
 const FORMAT: u32 = 1;
@@ -57,7 +56,7 @@ fn read_manifest(directory: &Path) -> Result<Manifest, Problem> {
             "name a directory from `qmesh backup`; `qmesh state import` and `mailbox import` take one file",
         )
     };
-    let text = encoding::read_file(&file).map_err(|why| invalid(&why))?;
+    let text = files::read_text(&file, files::BYTES_MAX).map_err(|why| invalid(&why))?;
     let manifest: Value = serde_json::from_str(&text).map_err(|why| invalid(&why))?;
     if let Some(format) = manifest["format"].as_u64().filter(|format| *format != u64::from(FORMAT)) {
         return Err(Problem::usage(format!(

@@ -1,8 +1,9 @@
 //! `qmesh join`: joins this host to a mesh, using a token from `qmesh ca invite`.
 
-use std::{io::Read as _, process::ExitCode};
+use std::{io::stdin, process::ExitCode};
 
-use qmesh::{Identity, Invitation, JoinError, Role};
+use anyhow::Context as _;
+use qmesh::{Identity, Invitation, JoinError, Role, files};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     next_steps::data_dir_flag,
@@ -14,7 +15,7 @@ use serde_json::json;
 use crate::connect::identity::DataDir;
 
 /// Maximum size of a token on standard input. A valid token has fewer than 6000 characters.
-const TOKEN_BYTES_MAX: u64 = 64 << 10;
+const TOKEN_BYTES_MAX: usize = 64 << 10;
 
 /// Arguments of `qmesh join`.
 #[derive(Debug, clap::Args)]
@@ -70,9 +71,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 }
 
 fn read_input() -> anyhow::Result<String> {
-    let mut token = String::new();
-    std::io::stdin().take(TOKEN_BYTES_MAX).read_to_string(&mut token)?;
-    Ok(token)
+    let token = files::read_from(&mut stdin(), TOKEN_BYTES_MAX).and_then(|bytes| files::decode(&bytes));
+    token.context("cannot read the token from standard input")
 }
 
 fn problem(error: JoinError) -> Problem {

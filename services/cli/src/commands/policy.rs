@@ -11,7 +11,7 @@ use std::{
 
 use clap::Subcommand;
 use qmesh::{
-    ControlClient,
+    ControlClient, files,
     policy::{Change, Policy, Remark},
 };
 use qmesh_terminal::{
@@ -21,7 +21,7 @@ use qmesh_terminal::{
 };
 use serde_json::json;
 
-use crate::{connect::operator::OperatorArgs, parse::encoding};
+use crate::connect::operator::OperatorArgs;
 
 /// Arguments of `qmesh policy`.
 #[derive(Debug, clap::Args)]
@@ -117,8 +117,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 
 fn read(file: &Path) -> Result<Policy, Problem> {
     let path = text::path(file);
-    let source =
-        encoding::read_file(file).map_err(|error| Problem::usage(format!("cannot read {path}: {error}")))?;
+    let source = files::read_text(file, files::BYTES_MAX)
+        .map_err(|error| Problem::usage(format!("cannot read {path}: {error}")))?;
     // A failed redirection leaves an empty file, which would remove every rule.
     if source.trim().is_empty() {
         let hint = "to remove all rules, apply a file that has only a comment";

@@ -3,7 +3,7 @@
 use std::{env, path::PathBuf};
 
 use qmesh::{
-    Authority, ControlClient, ControlError,
+    Authority, ControlClient, ControlError, files,
     policy::{Operator, Right, Signer},
 };
 use qmesh_terminal::{
@@ -17,7 +17,7 @@ use super::{
     authority::{AuthorityArgs, client_of},
     identity::{NamedIdentity, client_identity},
 };
-use crate::{operator_dir::OperatorDir, parse::encoding};
+use crate::operator_dir::OperatorDir;
 
 /// Flags of the commands that read or change the policy.
 #[derive(Debug, clap::Args)]
@@ -125,7 +125,7 @@ impl OperatorArgs {
             Problem::new(Exit::Failed, format!("cannot use the grant {}: {why}", text::path(&file)))
                 .hint(format!("where the root CA is, grant rights with `qmesh ca grant {}`", caller.name))
         };
-        let grant = encoding::read_file(&file).map_err(|error| unusable(error.to_string()))?;
+        let grant = files::read_text(&file, files::BYTES_MAX).map_err(|error| unusable(error.to_string()))?;
         let credentials = caller.identity.client_credentials(&caller.name)?;
         let operator = Operator::new(credentials, &grant)
             .map_err(|error| unusable(error.to_string().replace("policy", "grant")))?;

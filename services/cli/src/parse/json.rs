@@ -8,13 +8,14 @@ use std::{
     rc::Rc,
 };
 
-use qmesh::Utf8Reader;
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{StreamDeserializer, de::IoRead};
 
+use super::text_stream::TextStream;
+
 /// Maximum size of a JSON value in bytes, which matches the limit for a stream item. A larger value is
 /// rejected, and aborts its stream.
-pub(crate) const VALUE_MAX: usize = 4 << 20;
+const VALUE_MAX: usize = 4 << 20;
 /// The byte-order mark of UTF-8.
 const BOM: [u8; 3] = [0xef, 0xbb, 0xbf];
 /// Maximum number of characters of an invalid input to quote in an error.
@@ -22,7 +23,7 @@ const SHOWN_CHARS: usize = 40;
 
 /// Iterates over the JSON values of an input, yielding the source text of each.
 pub(crate) struct Values<R: Read> {
-    parsed: StreamDeserializer<'static, IoRead<Recorder<Utf8Reader<R>>>, UniqueKeys>,
+    parsed: StreamDeserializer<'static, IoRead<Recorder<TextStream<R>>>, UniqueKeys>,
     text: Rc<RefCell<PendingText>>,
     /// Set after invalid JSON, which ends the iteration.
     has_failed: bool,
@@ -43,6 +44,8 @@ struct PendingText {
     bytes: Vec<u8>,
     /// The offset of `bytes` in the input.
     start: usize,
+    /// The number of line ends in the input so far.
+    line_ends: usize,
 }
 
 /// Reads from a source, and keeps the text that was read.
@@ -60,7 +63,7 @@ struct UniqueKeys;
 impl<R: Read> Values<R> {
     pub(crate) fn new(from: R) -> Self {
         let text = Rc::<RefCell<PendingText>>::default();
-        let recorder = Recorder { from: Utf8Reader::new(from), text: Rc::clone(&text) };
+        let recorder = Recorder { from: TextStream::new(from), text: Rc::clone(&text) };
         Self { parsed: StreamDeserializer::new(IoRead::new(recorder)), text, has_failed: false }
     }
 }
@@ -81,7 +84,9 @@ impl<R: Read> Iterator for Values<R> {
                 // The parser has checked that all strings are UTF-8.
                 Ok(String::from_utf8_lossy(&text.take_until(end)).trim().to_owned())
             }
-            Err(error) => Err(NotJson::new(&error, &text.bytes)),
+            // Between two values, the parser gives a failed read no position.
+            Err(error) if error.is_io() => Err(NotJson { line: text.line_ends + 1, ..NotJson::new(&error) }),
+            Err(error) => Err(NotJson::new(&error)),
         })
     }
 }
@@ -95,17 +100,15 @@ impl<R: Read> fmt::Debug for Values<R> {
 // === impl NotJson ===
 
 impl NotJson {
-    pub(crate) fn new(error: &serde_json::Error, read: &[u8]) -> Self {
+    pub(crate) fn new(error: &serde_json::Error) -> Self {
         let text = error.to_string();
         let what = text.rsplit_once(" at line ").map_or(text.as_str(), |(what, _)| what);
         // serde_json expects `true`, `false` or `null` when a bare word starts with `t`, `f` or `n`.
         let what = what.replace("expected ident", "a word without quotes");
-        let is_truncated = |error: std::str::Utf8Error| error.error_len().is_none();
-        let is_utf8 = std::str::from_utf8(read).map_or_else(is_truncated, |text| !text.contains('\0'));
-        let what = match error.column() {
-            _ if error.is_io() => format!("not readable: {what}"),
-            _ if !is_utf8 => "not JSON: it is not UTF-8 text".to_owned(),
-            column => format!("not JSON: {what} at column {column}"),
+        let what = if error.is_io() {
+            format!("not readable: {what}")
+        } else {
+            format!("not JSON: {what} at column {}", error.column())
         };
         Self { line: error.line().max(1), what }
     }
@@ -126,6 +129,7 @@ pub(crate) fn shorten(text: &str) -> String {
 impl PendingText {
     fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
         for &byte in bytes {
+            self.line_ends += usize::from(byte == b'\n');
             if self.bytes.is_empty() && byte.is_ascii_whitespace() {
                 self.start += 1;
             } else {
@@ -269,6 +273,7 @@ mod tests {
             assert!(invalid.to_string().contains(what), "{text}: {invalid}");
         }
         assert!(values(b"\"caf\xe9\"")[0].clone().unwrap_err().contains("not UTF-8"));
+        assert_eq!(Values::new(&b"1\n2\n\xff"[..]).find_map(Result::err).unwrap().line, 3);
         let long = format!("\"{}\"", "x".repeat(VALUE_MAX));
         assert!(values(long.as_bytes())[0].clone().unwrap_err().contains("longer than"));
     }

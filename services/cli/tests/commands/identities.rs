@@ -121,7 +121,7 @@ async fn certificates_are_read_in_common_text_encodings() {
         ("line ends of Windows", |pem| pem.replace('\n', "\r\n").into_bytes()),
         ("UTF-16", |pem| format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect()),
         ("indented", |pem| format!("\n  {}", pem.replace('\n', "  \n    ")).into_bytes()),
-        ("a comment in Latin-1", |pem| [&b"Bag Attributes: M\xfcller\n"[..], pem.as_bytes()].concat()),
+        ("a comment", |pem| format!("Bag Attributes: Müller\n{pem}").into_bytes()),
     ];
     for (how, save) in saved {
         for file in ["me.pem", "me.key.pem", "authority.pem"] {
@@ -135,6 +135,10 @@ async fn certificates_are_read_in_common_text_encodings() {
         let run = host.run(&[&["nodes", "--node", "127.0.0.1:1"], &files[..]].concat()).await;
         assert!(run.code == 3 && run.stderr.contains("no node of mesh `prod` answers"), "{how}: {run:?}");
     }
+    let pem = fs::read(host.path().join("authority.pem")).unwrap();
+    fs::write(host.path().join("latin.pem"), [&b"Bag Attributes: M\xfcller\n"[..], &pem].concat()).unwrap();
+    let run = host.run(&["nodes", "--cert", "me.pem", "--authority", "latin.pem"]).await;
+    assert!(run.code != 0 && run.stderr.contains("latin.pem: it is not UTF-8 text in line 1"), "{run:?}");
 }
 
 #[tokio::test]

@@ -82,7 +82,14 @@ async fn damage_in_a_backup_or_in_the_store_is_reported() {
     let backup = host.run(&["mailbox", "export", "-"]).await.stdout;
     node.signal("TERM");
     assert_eq!(node.exited().await, 0);
+    let from_windows = format!("\u{feff}{}", backup.replace('\n', "\r\n"));
+    let utf16: Vec<_> = from_windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for saved in [from_windows.as_bytes(), &utf16[..]] {
+        let run = host.run_with_bytes(&["mailbox", "import", "--check", "-"], saved).await;
+        assert_eq!(run.code, 0, "{run:?}");
+    }
     for (wrong, why) in [
+        (backup.replace("300-EUR", "\0"), "line 4: it is not UTF-8"),
         (backup.replace("300-EUR", "900-EUR"), "damaged in line 4"),
         (backup[..backup.len() - 1].to_owned(), "truncated after line 5"),
         (backup.replace("backup\":1", "backup\":2"), "use a later version"),

@@ -19,6 +19,7 @@ mod drains;
 mod durability;
 mod endings;
 mod errors;
+mod files;
 mod gateway;
 mod host;
 mod http_services;

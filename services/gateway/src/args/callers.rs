@@ -6,11 +6,8 @@ use std::{
 };
 
 use qmesh::{
-    __cli::{
-        https_proxy,
-        parse::{encoding, paths},
-    },
-    ProgramError,
+    __cli::{https_proxy, parse::paths},
+    ProgramError, files,
 };
 use qmesh_ingress::{Callers, CallersError, JwtIssuer};
 
@@ -60,8 +57,7 @@ impl CallerArgs {
             return Ok(callers.clone());
         }
         let invalid = |why: CallersError| ProgramError::usage(why.to_string());
-        let callers = Callers::new().read_files_with(encoding::read_file);
-        let callers = self.tokens.iter().try_fold(callers, Callers::token_file).map_err(invalid)?;
+        let callers = self.tokens.iter().try_fold(Callers::new(), Callers::token_file).map_err(invalid)?;
         let callers = self.issuer()?.into_iter().try_fold(callers, Callers::jwt_issuer).map_err(|why| {
             let hint = "name its key set: --jwt-keys URL or FILE";
             if self.jwt_keys.is_none() && self.jwt_authority.is_none() {
@@ -92,7 +88,7 @@ impl CallerArgs {
         let mut issuer = url.into_iter().fold(issuer, JwtIssuer::keys_url);
         if let Some(path) = &self.jwt_authority {
             let unreadable = |error| ProgramError::usage(format!("{}: {error}", path.display()));
-            issuer = issuer.authorities(encoding::read_pem(path).map_err(unreadable)?);
+            issuer = issuer.authorities(files::read_text(path, files::BYTES_MAX).map_err(unreadable)?);
         }
         let proxy = https_proxy().unwrap_or_else(|error| {
             tracing::warn!(target: "qmesh::callers", %error, "HTTPS_PROXY is ignored");

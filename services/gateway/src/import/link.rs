@@ -17,15 +17,14 @@ use connectrpc::GzipProvider;
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use prost::Message;
 use qmesh::{
-    Backoff, Code, Failure, NodeRef, Outcome, Readiness, Reason, Receiver, limit::Limit,
+    Backoff, Code, Failure, NodeRef, Outcome, Readiness, Reason, Receiver, files, limit::Limit,
     outside::WebConnector,
 };
 use qmesh_ingress::budget::Budget;
 use qmesh_ingress::headers::SERVER_AUTHORIZATION;
 use tokio::{
-    fs::File,
-    io::AsyncReadExt as _,
     sync::{Mutex, watch},
+    task::spawn_blocking,
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
@@ -50,7 +49,7 @@ const RESENDS_MAX: u32 = 4;
 const RESEND_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(15), Duration::from_millis(40)).jitter_percent(25);
 /// Maximum length of the bearer token. A longer one is rejected.
-const TOKEN_BYTES_MAX: u64 = 16 * 1024;
+const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// `ServingStatus.NOT_SERVING` of gRPC's health service.
 const NOT_SERVING: i32 = 2;
 
@@ -122,17 +121,13 @@ impl Link {
 
     /// Loads the token file, if any. On error, the previous token is kept.
     pub(super) async fn read_token(&self) -> io::Result<()> {
-        let Some(path) = &self.token_file else { return Ok(()) };
-        let mut text = String::new();
-        let length = File::open(path).await?.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text).await?;
-        let token = text.trim_start_matches('\u{feff}').trim();
-        let is_token = length as u64 <= TOKEN_BYTES_MAX
-            && !token.is_empty()
-            && token.bytes().all(|byte| byte.is_ascii_graphic());
+        let Some(path) = self.token_file.clone() else { return Ok(()) };
+        let text = spawn_blocking(move || files::read_text(&path, TOKEN_BYTES_MAX)).await??;
+        let token = text.trim();
+        let is_token = !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic());
         let header = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| is_token);
         let mut header = header.ok_or_else(|| {
-            let rule = format!("a token is one word of printable ASCII, of {TOKEN_BYTES_MAX} bytes at most");
-            io::Error::new(io::ErrorKind::InvalidData, rule)
+            io::Error::new(io::ErrorKind::InvalidData, "a token is one word of printable ASCII")
         })?;
         header.set_sensitive(true);
         self.authorization.store(Some(Arc::new(header)));

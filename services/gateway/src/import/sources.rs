@@ -2,12 +2,12 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
-    io::{self, Read as _},
+    fs, io,
     path::{Path, PathBuf},
 };
 
 use prost::Message as _;
+use qmesh::files::{read, read_text};
 
 use super::{
     ImportError,
@@ -50,7 +50,8 @@ impl Sources {
     pub(super) fn read(&self, files: &mut Files) -> Result<Vec<String>, ImportError> {
         let mut services = Vec::new();
         for path in &self.descriptor_sets {
-            let set = FileSet::decode(&read(path)?[..]).ok().filter(|set| !set.files.is_empty());
+            let bytes = read(path, IMPORTED_FILES_BYTES_MAX).map_err(|source| file_error(path, source))?;
+            let set = FileSet::decode(&bytes[..]).ok().filter(|set| !set.files.is_empty());
             let set = set.ok_or_else(|| {
                 let how = "create one with `protoc --include_imports -o FILE` or `buf build -o FILE`";
                 ImportError::Descriptors(format!("{} is not a binary descriptor set: {how}", path.display()))
@@ -60,12 +61,12 @@ impl Sources {
             }
         }
         for path in &self.includes {
-            fs::read_dir(path).map_err(|source| ImportError::File { path: path.clone(), source })?;
+            fs::read_dir(path).map_err(|source| file_error(path, source))?;
         }
         let mut includes = self.includes.clone();
         for path in &self.protos {
             let Root { name, path } = self.root(path, &mut includes)?;
-            let declared = files.add(&parse(&name, &read(&path)?)?)?;
+            let declared = files.add(&parse_file(&name, &path)?)?;
             if let Some(lost) = declared.iter().find(|service| !files.has_service(service)) {
                 return Err(ImportError::Descriptors(format!(
                     "two files are named {name}, so {lost} is hidden: include a directory that contains both"
@@ -84,9 +85,7 @@ impl Sources {
         let mut candidates =
             [path.to_owned()].into_iter().chain(self.includes.iter().map(|it| it.join(path)));
         let path = candidates.find(|it| it.exists()).unwrap_or_else(|| path.to_owned());
-        let absolute = |path: &Path| {
-            std::path::absolute(path).map_err(|source| ImportError::File { path: path.to_owned(), source })
-        };
+        let absolute = |path: &Path| std::path::absolute(path).map_err(|source| file_error(path, source));
         let path = absolute(&path)?;
         for include in &self.includes {
             if let Ok(relative) = path.strip_prefix(absolute(include)?) {
@@ -104,9 +103,9 @@ fn read_imports(files: &mut Files, includes: &[PathBuf]) -> Result<(), ImportErr
     let mut tried = BTreeSet::new();
     while let Some(name) = files.missing_imports().into_iter().find(|name| !tried.contains(name)) {
         if let Some(path) = includes.iter().map(|include| include.join(&name)).find(|path| path.is_file()) {
-            files.add(&parse(&name, &read(&path)?)?)?;
+            files.add(&parse_file(&name, &path)?)?;
         } else if let Some((_, text)) = BUILT_IN.iter().find(|(built_in, _)| *built_in == name) {
-            files.add(&parse(&name, text.as_bytes())?)?;
+            files.add(&parse(&name, text)?)?;
         } else if !name.starts_with("google/protobuf/") {
             tracing::info!(
                 target: "qmesh::import", file = name,
@@ -118,10 +117,13 @@ fn read_imports(files: &mut Files, includes: &[PathBuf]) -> Result<(), ImportErr
     Ok(())
 }
 
+fn parse_file(name: &str, path: &Path) -> Result<Vec<u8>, ImportError> {
+    let text = read_text(path, IMPORTED_FILES_BYTES_MAX).map_err(|source| file_error(path, source))?;
+    parse(name, &text)
+}
+
 /// Parses a `.proto` file into an encoded `FileDescriptorProto`, whose names and options are unresolved.
-fn parse(name: &str, text: &[u8]) -> Result<Vec<u8>, ImportError> {
-    let text = String::from_utf8_lossy(text);
-    let text = text.trim_start_matches('\u{feff}');
+fn parse(name: &str, text: &str) -> Result<Vec<u8>, ImportError> {
     let declares_edition = |line: &str| {
         line.trim_start().strip_prefix("edition").is_some_and(|it| it.trim_start().starts_with('='))
     };
@@ -136,16 +138,8 @@ fn parse(name: &str, text: &[u8]) -> Result<Vec<u8>, ImportError> {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, ImportError> {
-    let read = || {
-        let mut bytes = Vec::new();
-        fs::File::open(path)?.take(IMPORTED_FILES_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-        if bytes.len() > IMPORTED_FILES_BYTES_MAX {
-            return Err(io::Error::other(format!("it has more than {IMPORTED_FILES_BYTES_MAX} bytes")));
-        }
-        Ok(bytes)
-    };
-    read().map_err(|source| ImportError::File { path: path.to_owned(), source })
+fn file_error(path: &Path, source: io::Error) -> ImportError {
+    ImportError::File { path: path.to_owned(), source }
 }
 
 #[cfg(test)]
@@ -155,7 +149,8 @@ mod tests {
     #[test]
     fn a_byte_order_mark_is_ignored() {
         let text = "syntax = \"proto3\";\r\nmessage M {}\r\n";
-        let marked = parse("m.proto", format!("\u{feff}{text}").as_bytes()).unwrap();
-        assert_eq!(marked, parse("m.proto", text.as_bytes()).unwrap());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, format!("\u{feff}{text}")).unwrap();
+        assert_eq!(parse_file("m.proto", file.path()).unwrap(), parse("m.proto", text).unwrap());
     }
 }

@@ -10,7 +10,7 @@ use hyper::{
     header::{ACCEPT, CONNECTION, HOST, USER_AGENT},
 };
 use hyper_util::rt::TokioIo;
-use qmesh::{net::HttpProxy, outside::WebConnector};
+use qmesh::{files, net::HttpProxy, outside::WebConnector};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::{
@@ -161,7 +161,7 @@ async fn exchange(stream: impl AsyncRead + AsyncWrite + Unpin, url: &Url) -> io:
                     io::Error::other(error)
                 }
             })?;
-        String::from_utf8(body.to_bytes().into()).map_err(io::Error::other)
+        files::decode(&body.to_bytes())
     };
     // A failure of the connection also fails the response, so only that result matters.
     let drive = async move {

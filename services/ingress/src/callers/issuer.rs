@@ -5,12 +5,7 @@ use std::path::PathBuf;
 use qmesh::{Caller, net::HttpProxy};
 
 use super::{
-    claims::Expected,
-    error::CallersError,
-    fetch::Remote,
-    keys::KeySet,
-    names,
-    origin::{Reader, TextFile},
+    claims::Expected, error::CallersError, fetch::Remote, keys::KeySet, names, origin::TextFile,
     source::Source,
 };
 
@@ -106,9 +101,9 @@ impl JwtIssuer {
         names::caller_of(subject)
     }
 
-    pub(super) fn open_keys(&self, reader: Option<Reader>) -> Result<Source<KeySet>, CallersError> {
+    pub(super) fn open_keys(&self) -> Result<Source<KeySet>, CallersError> {
         let url = match &self.keys {
-            Keys::File(path) => return Source::file(TextFile { path: path.clone(), reader }),
+            Keys::File(path) => return Source::file(TextFile { path: path.clone() }),
             Keys::Url(url) => Some(url.as_str()),
             Keys::Discovered => None,
         };

@@ -102,11 +102,10 @@ impl Content for KeySet {
 
     fn parse(text: &str, is_public: bool) -> Result<Self, CallersError> {
         // Leave out serde's messages, which can quote a secret key.
-        let document: Document<'_> =
-            serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-                let line = error.line();
-                CallersError(format!("line {line} is invalid; expected a key set such as {{\"keys\":[…]}}"))
-            })?;
+        let document: Document<'_> = serde_json::from_str(text).map_err(|error| {
+            let line = error.line();
+            CallersError(format!("line {line} is invalid; expected a key set such as {{\"keys\":[…]}}"))
+        })?;
         let mut set = Self::default();
         for (raw, number) in document.keys.iter().zip(1..) {
             let key = match serde_json::from_str::<Jwk>(raw.get()) {

@@ -1,7 +1,7 @@
 //! Reads tokens or keys from a file or a URL, and stores the last fetched key set.
 
 use std::{
-    fmt, fs, io,
+    fmt, io,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,7 +13,7 @@ use tokio::{task::spawn_blocking, time::sleep};
 use super::{fetch::Remote, validity::fingerprint};
 
 /// Maximum size of a token file or a key file. A larger one is invalid.
-const FILE_BYTES_MAX: u64 = 64 << 20;
+const FILE_BYTES_MAX: usize = 64 << 20;
 /// How long a changed file must stay the same before it applies, so that a half-written file withdraws
 /// nothing.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
@@ -31,9 +31,6 @@ const RETRY_EVERY: Duration = Duration::from_secs(10);
 /// Minimum interval between two fetches, however many tokens name unknown keys.
 const FETCH_GAP: Duration = Duration::from_secs(2);
 
-/// A function that reads a text file.
-pub(super) type Reader = fn(&Path) -> io::Result<String>;
-
 /// The place from which tokens or keys are reloaded.
 pub(super) enum Origin {
     File(TextFile),
@@ -43,7 +40,6 @@ pub(super) enum Origin {
 #[derive(Clone)]
 pub(super) struct TextFile {
     pub(super) path: PathBuf,
-    pub(super) reader: Option<Reader>,
 }
 
 // === impl Origin ===
@@ -91,7 +87,7 @@ impl Origin {
     pub(super) fn stored_copy(&self, directory: &Path) -> Option<TextFile> {
         let Self::Remote(remote) = self else { return None };
         let id = HEXLOWER.encode(&fingerprint(remote.location().as_bytes())[..16]);
-        Some(TextFile { path: directory.join(format!("jwks-{id}.json")), reader: None })
+        Some(TextFile { path: directory.join(format!("jwks-{id}.json")) })
     }
 }
 
@@ -108,10 +104,7 @@ impl fmt::Display for Origin {
 
 impl TextFile {
     pub(super) fn read(&self) -> io::Result<String> {
-        if fs::metadata(&self.path)?.len() > FILE_BYTES_MAX {
-            return Err(io::Error::other(format!("the file has more than {FILE_BYTES_MAX} bytes")));
-        }
-        self.reader.map_or_else(|| fs::read_to_string(&self.path), |read| read(&self.path))
+        files::read_text(&self.path, FILE_BYTES_MAX)
     }
 
     pub(super) async fn read_in_background(&self) -> io::Result<String> {

@@ -21,7 +21,7 @@ fn name(callers: &Callers, token: Option<&str>) -> Result<String, Unnamed> {
 
 #[test]
 fn anonymous_access_is_opt_in_and_never_admits_an_invalid_token() {
-    let callers = Callers::new().tokens(&format!("\u{feff}# ours\r\n\r\n client/ada\t{TOKEN} \r\n")).unwrap();
+    let callers = Callers::new().tokens(&format!("# ours\r\n\r\n client/ada\t{TOKEN} \r\n")).unwrap();
     assert_eq!(name(&callers, Some(TOKEN)).unwrap(), "client/ada");
     assert_eq!(name(&callers, None), Err(Unnamed::NoProof));
     let callers = callers.without_proof("anonymous").unwrap();

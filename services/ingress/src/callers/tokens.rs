@@ -28,7 +28,8 @@ pub(super) struct Tokens {
 impl Tokens {
     /// Adds the tokens in `text`, and returns their number.
     pub(super) fn add(&mut self, text: &str) -> Result<usize, CallersError> {
-        let (text, before) = (text.trim_start_matches('\u{feff}').replace("\r\n", "\n"), self.len());
+        let text = text.replace("\r\n", "\n");
+        let before = self.len();
         let lines = text.split(['\n', '\r']).map(str::trim).zip(1..);
         for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
             self.add_line(line).map_err(|why| CallersError(format!("line {number}: {why}")))?;

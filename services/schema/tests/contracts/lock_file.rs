@@ -55,8 +55,8 @@ fn descriptions_round_trip_through_the_file() {
 }
 
 #[test]
-fn a_byte_order_mark_and_crlf_change_nothing() {
-    let saved = format!("\u{feff}{}", VERSION_1.replace('\n', "\r\n"));
+fn crlf_changes_nothing() {
+    let saved = VERSION_1.replace('\n', "\r\n");
     assert_eq!(Lock::parse(&saved).unwrap(), Lock::parse(VERSION_1).unwrap());
 }
 

@@ -1,6 +1,8 @@
 //! libpq's password file: lines of `host:port:database:user:password`.
 
-use std::{fs, io, path::Path};
+use std::{io, path::Path};
+
+use qmesh::files;
 
 use super::settings::{DEFAULT_HOST, Host, Settings};
 
@@ -13,21 +15,24 @@ pub(super) fn password(settings: &Settings, host: &Host) -> Option<Vec<u8>> {
     });
     let name = if host.name == DEFAULT_HOST { "localhost" } else { &host.name };
     let user = settings.user.as_deref().unwrap_or_default();
-    find(&file.ok()?, [name, &host.port.to_string(), settings.config.get_dbname().unwrap_or(user), user])
+    find(
+        file.ok()?.as_bytes(),
+        [name, &host.port.to_string(), settings.config.get_dbname().unwrap_or(user), user],
+    )
 }
 
 /// Reads a file that holds a secret. Fails if users other than its owner have access to the file. If the
 /// owner is root, the file's group may also have read access.
-pub(super) fn read_secret(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn read_secret(path: &Path) -> io::Result<String> {
     #[cfg(unix)]
     {
         use std::os::unix::fs::MetadataExt as _;
-        let file = fs::metadata(path)?;
+        let file = path.metadata()?;
         if file.mode() & if file.uid() == 0 { 0o037 } else { 0o077 } != 0 {
             return Err(io::Error::other("other users have access to it; run chmod 600 on it"));
         }
     }
-    fs::read(path)
+    files::read_text(path, files::BYTES_MAX)
 }
 
 /// The password of the first line that matches host, port, database and user.

@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use qmesh::{files, outside::pem_certificates};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
@@ -113,9 +114,13 @@ fn file_error(path: &Path, why: impl Display) -> String {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let read = read.map_err(|why| file_error(path, why))?;
-    if read.is_empty() { Err(file_error(path, "it has no certificate in PEM")) } else { Ok(read) }
+    let text = files::read_text(path, files::BYTES_MAX).map_err(|why| file_error(path, why))?;
+    let found = pem_certificates(&text);
+    if found.is_empty() {
+        Err(file_error(path, "it has no certificate in PEM, or a malformed one"))
+    } else {
+        Ok(found)
+    }
 }
 
 /// Decodes certificates that webpki rejects: X.509 version 1 and CA certificates.
@@ -225,7 +230,7 @@ impl Tls {
         let path = path.ok_or_else(|| file_error(&certificate, "its key is missing; set sslkey=FILE"))?;
         let key = read_secret(&path).map_err(|why| file_error(&path, why))?;
         // Drop the parser's error, which may quote the key file.
-        let key = PrivateKeyDer::from_pem_slice(&key)
+        let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
             .map_err(|_secret| file_error(&path, "it has no unencrypted key in PEM"))?;
         let key = provider.key_provider.load_private_key(key).map_err(|why| file_error(&path, why))?;
         Ok(Some(CertifiedKey::new(certificates(&certificate)?, key)))

@@ -50,7 +50,7 @@ fn read_one(
     path: PathBuf,
     read: impl Fn(&str) -> Result<RevocationList, RevocationError>,
 ) -> Option<StoredList> {
-    let text = files::read(&path).transpose()?;
+    let text = files::read_damaged_as_empty(&path).transpose()?;
     Some(text.and_then(|text| read(&text).map_err(|problem| IdentityError::Revocations { path, problem })))
 }
 

@@ -3,7 +3,7 @@
 //! Each line's checksum seeds the checksum of the next line. Before a reader uses a record, it has therefore
 //! verified that no line so far was changed, dropped or reordered.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, io::ErrorKind};
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, BufReader};
@@ -212,12 +212,16 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     async fn read_line(&mut self) -> Result<(), BackupError> {
         self.line.clear();
         self.lines += 1;
-        let bytes = (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line).await?;
+        let read = (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line).await;
+        let bytes = match read {
+            // The input may be a decoder, which has found malformed data.
+            Err(error) if error.kind() == ErrorKind::InvalidData => {
+                return Err(self.damaged(error.to_string()));
+            }
+            read => read?,
+        };
         self.bytes = self.bytes.wrapping_add(bytes);
-        // Editors and transfers add a byte order mark and carriage returns.
-        if self.lines == 1 && self.line.starts_with("\u{feff}".as_bytes()) {
-            self.line.drain(..3);
-        }
+        // Editors and transfers add carriage returns.
         if self.line.ends_with(b"\r\n") {
             self.line.remove(self.line.len() - 2);
         }

@@ -4,7 +4,7 @@ use std::{path::Path, process::ExitCode};
 
 use anyhow::Context as _;
 use qmesh::{
-    ControlClient,
+    ControlClient, files,
     policy::{Change, ChangeError, PolicyStatus, SavedPolicy},
 };
 use qmesh_terminal::{
@@ -19,7 +19,6 @@ use super::{Manifest, read_manifest};
 use crate::{
     commands::policy::change::{Editor, exit_code, is_everywhere, report},
     connect::{Target, operator::OperatorArgs},
-    parse::encoding,
 };
 
 const POLICY_FILE: &str = "policy.toml";
@@ -57,7 +56,7 @@ pub(super) async fn save(
 pub(super) fn read(directory: &Path, manifest: &Manifest) -> Result<Option<SavedPolicy>, Problem> {
     let file = directory.join(POLICY_STATE_FILE);
     let read = |expected: &String| {
-        let json = encoding::read_file(&file).map_err(|why| why.to_string())?;
+        let json = files::read_text(&file, files::BYTES_MAX).map_err(|why| why.to_string())?;
         if checksum(&json) != *expected {
             return Err("it is damaged, or from another backup".to_owned());
         }

@@ -32,7 +32,7 @@ use crate::{
             print::report,
         },
     },
-    parse::paths,
+    parse::{paths, text_stream::TextStream},
 };
 
 /// Arguments of `qmesh restore`.
@@ -77,9 +77,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         }
         if let Some((mut backups, _bar)) = mailboxes {
             // The entities have forgotten the messages that they handled after the backup.
-            let imported =
-                Box::pin(backups.import_for_rollback(File::open(directory.join(MAILBOXES_FILE)).await?))
-                    .await;
+            let input = TextStream::new(File::open(directory.join(MAILBOXES_FILE)).await?);
+            let imported = Box::pin(backups.import_for_rollback(input)).await;
             print_remarks(
                 &imported.map_err(|error| explain(&error, "the mailboxes may be partly restored"))?,
                 output,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use qmesh::{Credentials, IdentityError, IssueOptions, PrivateKey, Role};
+use qmesh::{Credentials, IdentityError, IssueOptions, PrivateKey, Role, files};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, bold},
@@ -10,10 +10,7 @@ use qmesh_terminal::{
 };
 use serde_json::json;
 
-use crate::{
-    connect::{authority::AuthorityArgs, identity},
-    parse::encoding,
-};
+use crate::connect::{authority::AuthorityArgs, identity};
 
 /// Returns the options for renewing the certificate in `out`: the same role and the same key.
 pub(super) fn renewal_options(
@@ -25,7 +22,7 @@ pub(super) fn renewal_options(
     let files = [format!("{name}.pem"), format!("{name}.key.pem"), "authority.pem".to_owned()];
     let [certificate, key, authority] = files.map(|file| out.join(file));
     let read = |path: &Path| {
-        encoding::read_pem(path).map_err(|error| {
+        files::read_text(path, files::BYTES_MAX).map_err(|error| {
             let what = format!("cannot read {}: {error}", path.display());
             Problem::new(Exit::Failed, what).hint(
                 "name the directory with its files: --out DIR\n\

@@ -3,22 +3,19 @@
 use std::{
     cell::Cell,
     collections::BTreeMap,
-    io::{IsTerminal as _, stdin},
+    io::{self, IsTerminal as _, stdin},
     path::Path,
     thread,
     time::Duration,
 };
 
-use qmesh::{Failure, Json, MethodInfo, Outcome, Reason, Sender};
+use qmesh::{Failure, Json, MethodInfo, Outcome, Reason, Sender, files};
 use qmesh_terminal::{exit::Problem, text};
 use serde::de::IgnoredAny;
-use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
+use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 
 use super::signature::parameters;
-use crate::parse::{
-    encoding,
-    json::{NotJson, VALUE_MAX, Values, shorten},
-};
+use crate::parse::json::{NotJson, Values, shorten};
 
 /// The arguments as they were typed.
 #[derive(Debug, PartialEq)]
@@ -143,7 +140,7 @@ pub(super) async fn qtalk_arguments(typed: Option<&str>) -> Result<Json, Problem
 }
 
 fn read_file(file: &str) -> Result<String, Problem> {
-    encoding::read_file(Path::new(file))
+    files::read_text(Path::new(file), files::BYTES_MAX)
         .map_err(|error| Problem::usage(format!("cannot read the arguments in {file}: {error}")))
 }
 
@@ -159,9 +156,8 @@ async fn read_piped(method: Option<&MethodInfo>) -> Result<Json, Problem> {
 
 /// Reads standard input to the end.
 async fn read_input() -> Result<String, Problem> {
-    let mut bytes = Vec::new();
-    let input = tokio::io::stdin().take(2 * VALUE_MAX as u64).read_to_end(&mut bytes).await;
-    let text = input.and_then(|_| encoding::read(&bytes[..]));
+    let reading = spawn_blocking(|| files::decode(&files::read_from(&mut stdin(), files::BYTES_MAX)?));
+    let text = reading.await.unwrap_or_else(|panic| Err(io::Error::other(panic)));
     text.map_err(|error| Problem::usage(format!("cannot read the arguments from standard input: {error}")))
 }
 
@@ -270,9 +266,7 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
 pub(super) async fn send(items: Sender<Json>, first_is_array: &Cell<bool>) -> anyhow::Result<()> {
     let (mut values, mut is_first) = (read_values(), true);
     while let Some(value) = values.recv().await {
-        match value
-            .and_then(|text| text.parse::<Json>().map_err(|error| NotJson::new(&error, text.as_bytes())))
-        {
+        match value.and_then(|text| text.parse::<Json>().map_err(|error| NotJson::new(&error))) {
             Ok(item) => {
                 if std::mem::take(&mut is_first) {
                     first_is_array.set(item.as_str().starts_with('['));

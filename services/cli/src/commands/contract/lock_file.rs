@@ -2,18 +2,16 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read as _, Write as _},
+    io::{self, Write as _},
     path::{Path, PathBuf},
 };
 
-use qmesh::files::{Access, Draft};
-use qmesh_schema::Lock;
+use qmesh::files::{self, Access, Draft};
+use qmesh_schema::{LOCK_FILE_BYTES_MAX, Lock};
 use qmesh_terminal::exit::{Exit, Problem};
 
 /// The default file name.
 pub(super) const DEFAULT_NAME: &str = "contracts.lock";
-/// Maximum size of `contracts.lock`. A larger file is not read.
-const LOCK_FILE_BYTES_MAX: u64 = 256 << 20;
 
 /// Exclusive access to a lock file. No other `qmesh` process replaces the file while this value exists.
 pub(super) struct Guard {
@@ -36,28 +34,11 @@ pub(super) fn read_if_present(path: &Path) -> Result<Option<Lock>, Problem> {
     let unreadable = |why: &dyn std::fmt::Display| {
         Problem::new(Exit::Failed, format!("cannot read {}: {why}", path.display()))
     };
-    let mut bytes = Vec::new();
-    match File::open(path).and_then(|file| file.take(LOCK_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(unreadable(&error)),
-        Ok(length) if length as u64 > LOCK_FILE_BYTES_MAX => {
-            return Err(unreadable(&format_args!("it has more than {LOCK_FILE_BYTES_MAX} bytes")));
-        }
-        Ok(_) => {}
+    match files::read_text(path, LOCK_FILE_BYTES_MAX) {
+        Ok(text) => Lock::parse(&text).map(Some).map_err(|error| unreadable(&error)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(unreadable(&error)),
     }
-    let text = decode_text(bytes).ok_or_else(|| unreadable(&"it is not UTF-8").hint("save it as UTF-8"))?;
-    Lock::parse(&text).map(Some).map_err(|error| unreadable(&error))
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark, which `git show … > FILE` produces in PowerShell.
-fn decode_text(bytes: Vec<u8>) -> Option<String> {
-    let decode_unit = match bytes[..] {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes).ok(),
-    };
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(decode_unit)).collect::<Result<_, _>>().ok()
 }
 
 impl Guard {

@@ -5,7 +5,8 @@ use std::{
     time::Duration,
 };
 
-use qmesh::__cli::parse::encoding;
+use anyhow::Context as _;
+use qmesh::files;
 use qmesh_http::{
     Exposure, ExposureError, Profile, Route, ServerUrl, Statuses, Sticky,
     http::{HeaderName, HeaderValue, header::HOST, uri::Authority},
@@ -18,6 +19,8 @@ use tokio::time::{Instant, sleep};
 const REFETCH_AFTER: Duration = Duration::from_millis(100);
 /// The interval at which the log says that it is still missing.
 const REPORT_EVERY: Duration = Duration::from_secs(5);
+/// Maximum size of a file with an OpenAPI document. Those of large APIs have tens of megabytes.
+const OPENAPI_FILE_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "HTTP server")]
@@ -117,7 +120,7 @@ impl HttpArgs {
         let exposure = headers.fold(exposure, |exposure, (name, value)| exposure.health_header(name, value));
         let exposure = self.host_header.clone().into_iter().fold(exposure, Exposure::host_header);
         let exposure = self.server_name.iter().fold(exposure, Exposure::server_name);
-        let authorities = self.server_ca.as_deref().map(read).transpose()?;
+        let authorities = self.server_ca.as_deref().map(|file| read(file, files::BYTES_MAX)).transpose()?;
         let exposure = authorities.into_iter().fold(exposure, Exposure::server_ca);
         Ok(check_every.into_iter().fold(exposure, Exposure::check_every))
     }
@@ -125,7 +128,8 @@ impl HttpArgs {
     /// The profile without a [served document](Self::served_document). Flags replace the settings of the file.
     pub(super) fn profile(&self) -> Result<Profile, Problem> {
         let parse = |file: &Path| {
-            toml::from_str(&read(file)?).map_err(|why| Problem::usage(format!("{}: {why}", text::path(file))))
+            toml::from_str(&read(file, files::BYTES_MAX)?)
+                .map_err(|why| Problem::usage(format!("{}: {why}", text::path(file))))
         };
         let profile = self.routes.as_deref().map_or_else(|| Ok(Profile::new()), parse)?;
         let profile = self.route.iter().cloned().fold(profile, Profile::route);
@@ -133,7 +137,7 @@ impl HttpArgs {
         let profile = self.retry_on.clone().into_iter().fold(profile, Profile::retry_on);
         let profile = self.sticky.clone().into_iter().fold(profile, Profile::sticky);
         match &self.openapi_file {
-            Some(file) => self.with_document(profile, &read(file)?),
+            Some(file) => self.with_document(profile, &read(file, OPENAPI_FILE_BYTES_MAX)?),
             None => Ok(profile),
         }
     }
@@ -144,7 +148,7 @@ impl HttpArgs {
     }
 
     pub(super) fn with_document(&self, profile: Profile, document: &str) -> Result<Profile, Problem> {
-        let document = parse_document(document.trim_start_matches('\u{feff}'))
+        let document = parse_document(document)
             .map_err(|why| Problem::usage(format!("the OpenAPI document is neither JSON nor YAML: {why}")))?;
         profile
             .openapi(&document, self.openapi_base.as_deref())
@@ -157,7 +161,7 @@ pub(super) async fn fetch(exposure: &Exposure, path: &str) -> anyhow::Result<Str
     let mut report_at = Instant::now() + REPORT_EVERY;
     loop {
         match exposure.fetch(path).await {
-            Ok(document) => return Ok(String::from_utf8_lossy(&document).into_owned()),
+            Ok(document) => return files::decode(&document).context("cannot read the OpenAPI document"),
             Err(ExposureError::NotReady(why)) if report_at <= Instant::now() => {
                 report_at = Instant::now() + REPORT_EVERY;
                 tracing::warn!(target: "qmesh::cli", why, "the node waits for the server's OpenAPI document");
@@ -182,8 +186,8 @@ pub(super) fn problem(error: ExposureError) -> Problem {
     }
 }
 
-fn read(file: &Path) -> Result<String, Problem> {
-    encoding::read_file(file)
+fn read(file: &Path, bytes_max: usize) -> Result<String, Problem> {
+    files::read_text(file, bytes_max)
         .map_err(|why| Problem::usage(format!("cannot read {}: {why}", text::path(file))))
 }
 

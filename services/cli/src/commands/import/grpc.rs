@@ -1,7 +1,7 @@
 //! Publishes the services of a gRPC server, as soon as the server is up.
 
 use std::{
-    collections::BTreeMap, convert::Infallible, fs, future::pending, path::PathBuf, process::ExitCode,
+    collections::BTreeMap, convert::Infallible, future::pending, path::PathBuf, process::ExitCode,
     time::Duration,
 };
 
@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use qmesh::{
     Codec, Context, Failure, NodeBuilder, NodeRef, Outcome, Reason, Server,
     description::Description,
+    files,
     raw::{RawAnswer, RawCall, RawContract, RawError, RawServer, RawService, Served},
 };
 use qmesh_gateway::import::{Import, ImportError, ImportedService, Target};
@@ -119,7 +120,8 @@ fn import(target: &Target, args: &Args) -> anyhow::Result<Import> {
         import = import.check_every(period);
     }
     if let Some(path) = &args.server_ca {
-        let pem = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let pem = files::read_text(path, files::BYTES_MAX)
+            .with_context(|| format!("cannot read {}", path.display()))?;
         import = import.authorities(pem);
     }
     if let Some(path) = &args.server_token {

@@ -162,6 +162,7 @@ pub(crate) fn explain(error: &BackupError, resulting_state: &str) -> Problem {
         BackupError::Away(_) => {
             (Exit::Failed, Some("start that node; if it is lost for good: qmesh mailbox forget NODE"))
         }
+        BackupError::Damaged { line: 1, .. } => (Exit::Failed, Some("decompress a compressed backup first")),
         BackupError::Moved => (Exit::Failed, Some("try again")),
         BackupError::Directory(error) => return problem(error.clone()).add_hint(resulting_state),
         BackupError::Instance { error: MailboxError::Refused(_), .. } => (

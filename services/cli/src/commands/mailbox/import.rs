@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::backup::{InstanceArgs, describe_damage, explain, summarize};
-use crate::parse::paths;
+use crate::parse::{paths, text_stream::TextStream};
 
 /// Arguments of `qmesh mailbox import`.
 #[derive(Debug, clap::Args)]
@@ -54,6 +54,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
     if args.check {
         return print_contents(&check(input).await?, output);
     }
+    let input = TextStream::new(input);
     let (mut backups, bar) = Box::pin(args.instances.open(total, output)).await?;
     let imported = if args.again {
         Box::pin(backups.import_again(input)).await
@@ -66,7 +67,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
 }
 
 pub(crate) async fn check(input: impl AsyncRead + Unpin) -> Result<Contents, Problem> {
-    verify(input).await.map_err(|error| explain(&error, "nothing was imported"))
+    verify(TextStream::new(input)).await.map_err(|error| explain(&error, "nothing was imported"))
 }
 
 fn print_contents(contents: &Contents, output: OutputFormat) -> anyhow::Result<()> {

@@ -23,6 +23,7 @@ use super::{
 };
 use crate::{
     output_file::{commit, create_temporary},
+    parse::text_stream::TextStream,
     stock_calls::describe,
 };
 
@@ -121,17 +122,22 @@ pub(crate) async fn upload(
 
 /// Sends the lines until they end, or until the node refuses them. Its response then has the reason.
 async fn send(input: impl AsyncRead + Unpin, lines: &Sender<Value>) -> Result<(), String> {
-    let (mut input, mut line) = (BufReader::new(input), String::new());
+    let mut input = BufReader::new(TextStream::new(input));
+    let mut line = Vec::new();
     for number in 1_u64.. {
         let invalid =
             |why: &dyn std::fmt::Display| format!("line {number} is not from `qmesh state export`: {why}");
         line.clear();
-        if (&mut input).take(LINE_BYTES_MAX).read_line(&mut line).await.map_err(|why| invalid(&why))? == 0 {
+        let read = (&mut input).take(LINE_BYTES_MAX + 1).read_until(b'\n', &mut line).await;
+        if read.map_err(|why| invalid(&why))? == 0 {
             break;
         }
-        let text = line.trim_start_matches('\u{feff}').trim();
+        if line.len() as u64 > LINE_BYTES_MAX {
+            return Err(invalid(&format!("it has more than {LINE_BYTES_MAX} bytes")));
+        }
+        let text = line.trim_ascii();
         if !text.is_empty()
-            && lines.send(serde_json::from_str(text).map_err(|why| invalid(&why))?).await.is_err()
+            && lines.send(serde_json::from_slice(text).map_err(|why| invalid(&why))?).await.is_err()
         {
             break;
         }

@@ -3,19 +3,17 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     env,
-    fs::File,
-    io::{self, Read as _},
     path::{Path, PathBuf},
 };
 
-use qmesh::{Identity, IdentityError, Role};
+use qmesh::{Identity, IdentityError, Role, files::read_text};
 use qmesh_terminal::exit::Problem;
 
 use super::settings;
 use crate::{
     keeper::{Launch, Variables},
     parse::{
-        encoding, env_file,
+        env_file,
         names::{self, Name},
         paths,
         procfile::{self, COPIES_MAX, Copies, Program},
@@ -113,12 +111,8 @@ impl ProgramArgs {
 }
 
 fn parse_file<T>(path: &Path, parse: fn(&str) -> Result<T, String>) -> Result<T, Problem> {
-    let read = || {
-        let mut file = File::open(path)?.take(PROCFILE_BYTES_MAX as u64 + 1);
-        let text = encoding::read(&mut file);
-        if file.limit() == 0 { Err(io::Error::from(io::ErrorKind::FileTooLarge)) } else { text }
-    };
-    let text = read().map_err(|error| Problem::usage(format!("cannot read {}: {error}", path.display())))?;
+    let text = read_text(path, PROCFILE_BYTES_MAX)
+        .map_err(|error| Problem::usage(format!("cannot read {}: {error}", path.display())))?;
     parse(&text).map_err(|why| Problem::usage(format!("{}, {why}", path.display())))
 }
 

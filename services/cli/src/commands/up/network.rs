@@ -1,12 +1,12 @@
 //! Chooses the addresses of this command's node and of its programs.
 
 use std::{
-    fs, io,
+    io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket},
 };
 
 use anyhow::Context as _;
-use qmesh::{__cli::args::NodeArgs, Address};
+use qmesh::{__cli::args::NodeArgs, Address, files};
 use qmesh_terminal::exit::{Exit, Problem};
 
 use crate::{hosting::Hosting, parse::addresses};
@@ -20,7 +20,7 @@ pub(super) fn choose_address(args: &mut NodeArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     let path = args.identity.data_dir.path.join("seeds");
-    let stored = match fs::read_to_string(&path) {
+    let stored = match files::read_text(&path, files::BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
     };

@@ -39,7 +39,7 @@ fn rejection(records: &[Value]) -> String {
 #[test]
 fn a_backup_that_was_saved_on_windows_is_read() {
     let text = String::from_utf8(valid_backup()).unwrap();
-    let saved = format!("\u{feff}{text}\n").replace('\n', "\r\n");
+    let saved = format!("{text}\n").replace('\n', "\r\n");
     assert_eq!(read(saved.as_bytes()).unwrap(), read(text.as_bytes()).unwrap());
 }
 
