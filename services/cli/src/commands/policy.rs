@@ -80,7 +80,7 @@ enum Action {
         #[command(flatten)]
         target: OperatorArgs,
     },
-    /// Sign the changes of operators with the root CA, for nodes that are too old to verify them.
+    /// Sign the whole policy again with the root CA, which replaces the signatures of operators.
     Renew(OperatorArgs),
 }
 
