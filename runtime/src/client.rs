@@ -193,10 +193,10 @@ pub trait ServiceClient: Sized {
     /// instance that owns the key stops. The returned future resolves once.
     ///
     /// An instance counts as stopped when it fails, because it loses its state even though it restarts. It
-    /// also counts as stopped when its node leaves, restarts or becomes unresponsive. [`Ended`](crate::Ended)
+    /// also counts as stopped when its node leaves, restarts or becomes unresponsive. [`Ended`](crate::calls::Ended)
     /// reports the cause, and whether the stop is proven or presumed: an unresponsive node may only be
     /// partitioned. If there is nothing to monitor, the future resolves immediately with
-    /// [`EndReason::NotThere`](crate::EndReason::NotThere).
+    /// [`EndReason::NotThere`](crate::calls::EndReason::NotThere).
     ///
     /// ```
     /// # #[qmesh::service(name = "docs.Stock")]
@@ -288,7 +288,7 @@ pub trait ServiceClient: Sized {
     /// outermost, as in `tower::ServiceBuilder`, whose `into_inner` combines several layers into one.
     ///
     /// All kinds of calls pass through the layers. A call is forwarded at most once, because a
-    /// [`Request`](crate::Request) cannot be cloned; the runtime retries below the layers. Calls waiting for
+    /// [`Request`](crate::layer::Request) cannot be cloned; the runtime retries below the layers. Calls waiting for
     /// the layers to become ready are served in FIFO order. The layers get the response to a one-way send
     /// once it is sent, and to a call with streams once the service replies.
     ///

@@ -74,7 +74,7 @@ pub struct Config {
     /// cannot read these sessions, but it receives and resends all their traffic.
     pub relay: bool,
     /// Maximum rate, per second, at which the node records whole traces that start here, for
-    /// [`ControlClient::traces`](crate::ControlClient::traces) and `qmesh trace`. Default 50. 0 disables
+    /// [`ControlClient::traces`](crate::diagnostics::ControlClient::traces) and `qmesh trace`. Default 50. 0 disables
     /// retention entirely.
     ///
     /// The node also records its own spans of traces that other nodes record or that OpenTelemetry samples,

@@ -149,8 +149,6 @@ pub mod policy;
 mod random;
 #[cfg(feature = "node")]
 mod report;
-#[cfg(feature = "node")]
-mod root_aliases;
 #[cfg(feature = "run")]
 mod run;
 #[cfg(feature = "node")]
@@ -179,7 +177,7 @@ pub use qmesh_macros::{Describe, service};
 pub use schemars;
 
 #[cfg(feature = "node")]
-pub use qmesh_transport::{Address, Backoff, Identity, files};
+pub use qmesh_transport::{Address, Authority, Backoff, Identity, MemoryNetwork, files};
 
 #[cfg(feature = "opentelemetry")]
 pub use crate::api::metrics;
@@ -203,11 +201,6 @@ pub use crate::{
     telemetry::Telemetry,
     time::duration::HumanDuration,
 };
-
-// Released programs import these names from the root. The documentation lists them in their modules.
-#[cfg(feature = "node")]
-#[doc(hidden)]
-pub use crate::root_aliases::*;
 
 /// The usual imports: `use qmesh::prelude::*;`.
 pub mod prelude {

@@ -103,7 +103,6 @@ const RUNTIME: Crate = Crate {
         "testing",
         // Re-exports.
         "api",
-        "root_aliases",
         "lib",
     ],
     exceptions: &[],

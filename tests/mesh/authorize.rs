@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use qmesh::{Context, Decision, Failure, Node, Outcome, Reason, Receiver, Rules};
+use qmesh::{Context, Failure, Node, Outcome, Reason, Receiver, Rules, server::Decision};
 use qmesh_tests::{
     EXPECTED_PANIC, TestMesh, expect_panics, millis, secs,
     stranger::{self, Stranger, frame, kind, open_request, read_frame},

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::join_all};
 use parking_lot::Mutex;
-use qmesh::{Caller, Config, Context, Decision, Node, Outcome, Reason, RestartPolicy, Server};
+use qmesh::{Caller, Config, Context, Node, Outcome, Reason, RestartPolicy, Server, server::Decision};
 use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, watch};
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use tokio::time::{Instant, advance, sleep, timeout};

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::join_all};
 use qmesh::{
-    Code, Config, Context, Decision, Node, NodeRef, Rules, ServiceClient as _, SpanInfo, Status, TraceFilter,
-    diagnostics::{TraceInfo, TraceRow, Waterfall},
+    Code, Config, Context, Node, NodeRef, Rules, ServiceClient as _, Status,
+    diagnostics::{SpanInfo, TraceFilter, TraceInfo, TraceRow, Waterfall},
     prelude::{Describe, Deserialize, Serialize},
+    server::Decision,
     testing::MemoryStore,
 };
 use qmesh_tests::{

@@ -9,8 +9,10 @@ use std::{
 
 use bytes::Bytes;
 use qmesh::{
-    Address, Authority, Identity, IssueOptions, MeshEvent, Node, NodeBuilder, NodeId, NodeRef, PrivateKey,
-    Receiver, Role, Sender, stream,
+    Address, Authority, Identity, Node, NodeBuilder, NodeRef, Receiver, Sender,
+    diagnostics::MeshEvent,
+    identity::{IssueOptions, NodeId, PrivateKey, Role},
+    stream,
 };
 use qmesh_test_support::wait::poll;
 use qmesh_tests::{

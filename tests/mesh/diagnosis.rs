@@ -1,8 +1,8 @@
 //! The findings of `qmesh doctor` for each fault. A healthy mesh has none.
 
 use qmesh::{
-    Address, Authority, Code, Config, Context, Finding, Identity, MemoryNetwork, Node, RestartPolicy, Status,
-    testing::Mesh,
+    Address, Authority, Code, Config, Context, Identity, MemoryNetwork, Node, RestartPolicy, Status,
+    diagnostics::Finding, testing::Mesh,
 };
 use qmesh_tests::{Background, EXPECTED_PANIC, expect_panics, millis, secs, spawn, work};
 use tokio::time::sleep;

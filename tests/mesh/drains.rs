@@ -3,8 +3,8 @@
 
 use futures_util::StreamExt;
 use qmesh::{
-    CallError, Config, Context, Failure, MeshEvent, Node, NodeState, Outcome, Reason, Receiver, Sender,
-    stream,
+    CallError, Config, Context, Failure, Node, Outcome, Reason, Receiver, Sender, diagnostics::MeshEvent,
+    directory::NodeState, stream,
 };
 use qmesh_tests::{TestMesh, millis, secs, spawn, watch};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,8 @@
 //! Calls without a contract: by the names of methods, with JSON.
 
-use qmesh::{CallError, Context, Node, Outcome, Reason, Receiver, ServiceClient, ServiceError, stream};
+use qmesh::{
+    CallError, Context, Node, Outcome, Reason, Receiver, ServiceClient, calls::ServiceError, stream,
+};
 use qmesh_tests::{
     TestMesh, secs, spawn, watch,
     work::{self, WorkClient},

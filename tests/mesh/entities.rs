@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use qmesh::{Context, MeshEvent, Node, Outcome, Reason, Server, ServiceClient, testing::Mesh};
+use qmesh::{Context, Node, Outcome, Reason, Server, ServiceClient, diagnostics::MeshEvent, testing::Mesh};
 use qmesh_tests::{
     TestMesh,
     accounts::{self, AccountClient, AccountContract, AccountEntity, Store},

@@ -2,8 +2,9 @@
 
 use futures_util::StreamExt as _;
 use qmesh::{
-    About, Address, Authority, Context, Decision, Events, Happened, Identity, MeshEvent, Node, Outcome,
-    RestartPolicy,
+    Address, Authority, Context, Identity, Node, Outcome, RestartPolicy,
+    diagnostics::{About, Events, Happened, MeshEvent},
+    server::Decision,
     testing::{Fault, Mesh},
 };
 use qmesh_tests::{

@@ -7,8 +7,11 @@ use std::{
 
 use futures_util::future::join_all;
 use qmesh::{
-    Config, Finding, Node, ServiceClient as _,
-    diagnostics::history::{CallPoint, History, HistoryRequest, MarkKind},
+    Config, Node, ServiceClient as _,
+    diagnostics::{
+        Finding,
+        history::{CallPoint, History, HistoryRequest, MarkKind},
+    },
     testing::Mesh,
 };
 use qmesh_tests::{millis, secs, spawn};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use qmesh::{Address, Config, Node, SeedSource, ServiceClient as _};
+use qmesh::{Address, Config, Node, ServiceClient as _, directory::SeedSource};
 use qmesh_tests::{TestMesh, millis, secs, spawn, watch, work};
 use tokio::time::{Instant, sleep};
 

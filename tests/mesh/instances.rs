@@ -1,6 +1,6 @@
 //! Clients that select one instance, and clients that call all instances.
 
-use qmesh::{FromNode, Node, Outcome, Reason, Receiver, ServiceClient};
+use qmesh::{Node, Outcome, Reason, Receiver, ServiceClient, calls::FromNode};
 use qmesh_tests::{
     TestMesh, millis, secs, spawn, watch,
     work::{self, WorkClient},

@@ -8,7 +8,9 @@ use std::{
 };
 
 use qmesh::{
-    Authority, Config, Identity, IssueOptions, Issuer, JoinError, MeshEvent, Node, NodeBuilder, Role,
+    Authority, Config, Identity, Node, NodeBuilder,
+    diagnostics::MeshEvent,
+    identity::{IssueOptions, Issuer, JoinError, Role},
     testing::Link,
 };
 use qmesh_test_support::files::move_file;

@@ -4,7 +4,8 @@ use std::{fs, path::Path};
 
 use futures_util::FutureExt;
 use qmesh::{
-    MeshEvent, Node,
+    Node,
+    diagnostics::MeshEvent,
     testing::{Mesh, MeshBuilder, each_seed, seeds},
 };
 use qmesh_test_support::size;

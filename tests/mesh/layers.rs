@@ -9,7 +9,10 @@ use std::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use qmesh::{Failure, Next, Node, Outcome, Reason, Request, Response, ServiceClient};
+use qmesh::{
+    Failure, Node, Outcome, Reason, ServiceClient,
+    layer::{Next, Request, Response},
+};
 use qmesh_tests::{TestMesh, millis, secs, spawn};
 use tokio::time::{Instant, sleep};
 use tower::{

@@ -7,7 +7,8 @@ use std::sync::{
 };
 
 use qmesh::{
-    ActorRow, CallError, Context, Failure, MeshEvent, Outcome, Reason, RestartPolicy, Server,
+    CallError, Context, Failure, Outcome, Reason, RestartPolicy, Server,
+    diagnostics::{ActorRow, MeshEvent},
     prelude::{Deserialize, Serialize},
 };
 use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, watch};

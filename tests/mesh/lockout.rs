@@ -3,7 +3,8 @@
 use std::{fs, path::Path};
 
 use qmesh::{
-    Node, Outcome, Reason, Role,
+    Node, Outcome, Reason,
+    identity::Role,
     policy::{Change, Drained, Policy},
 };
 use qmesh_tests::{

@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::StreamExt as _;
 use opentelemetry::trace::TracerProvider as _;
-use qmesh::{Context, Receiver, Sampling};
+use qmesh::{Context, Receiver, diagnostics::Sampling};
 use qmesh_tests::{TestMesh, millis, secs, spans::Spans, watch};
 use serde_json::Value;
 use tokio::time::sleep;

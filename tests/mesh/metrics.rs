@@ -157,8 +157,8 @@ async fn measured_nodes(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
     let server =
         MeasuredServer::new(|| Service).restart(qmesh::RestartPolicy::default()).authorize(|_, _, method| {
             match method {
-                "secret" => qmesh::Decision::Deny,
-                _ => qmesh::Decision::Allow,
+                "secret" => qmesh::server::Decision::Deny,
+                _ => qmesh::server::Decision::Allow,
             }
         });
     let node = mesh.node("node-0").serve(server).telemetry(Telemetry::none().metrics(&serving.0));

@@ -1,6 +1,10 @@
 //! Monitors: each termination of a service or an instance is reported once, with its reason.
 
-use qmesh::{Certainty, EndReason, Ended, Node, RestartPolicy, ServiceClient};
+use qmesh::{
+    Node, RestartPolicy, ServiceClient,
+    calls::{EndReason, Ended},
+    diagnostics::Certainty,
+};
 use qmesh_tests::{
     EXPECTED_PANIC, TestMesh,
     accounts::{self, AccountClient, Store},

@@ -1,6 +1,6 @@
 //! Several services of one contract, each under a name of its own.
 
-use qmesh::{Context, NodeBuilder, Outcome, Reason, Request, Rules, ServiceClient, StartError};
+use qmesh::{Context, NodeBuilder, Outcome, Reason, Rules, ServiceClient, StartError, layer::Request};
 use qmesh_tests::{
     TestMesh,
     accounts::{self, AccountClient, Store},
@@ -80,7 +80,7 @@ async fn failures_traces_and_traffic_have_the_name_of_the_service() {
     let failure = region.stay().timeout(secs(1)).await.unwrap_err();
     assert!(failure.to_string().starts_with("region.eu/stay at node-0: "), "{failure}");
     assert_eq!(failure.service(), "region.eu");
-    let traces = nodes[0].traces(&qmesh::TraceFilter::default());
+    let traces = nodes[0].traces(&qmesh::diagnostics::TraceFilter::default());
     assert!(traces.iter().any(|trace| trace.service == "region.eu"), "{traces:?}");
     let flows = nodes[0].traffic().flows;
     let flow = flows.iter().find(|flow| flow.service == "region.us").expect("the handler's call has a flow");

@@ -1,9 +1,10 @@
 //! Typed clients call on behalf of a client in the same way on the service's node and on another.
 
 use qmesh::{
-    Caller, Codec, Decision, Identity, Reason, Receiver,
+    Caller, Codec, Identity, Reason, Receiver,
     policy::{Change, Policy},
     prelude::*,
+    server::Decision,
     testing::{MemoryStore, Mesh},
 };
 use qmesh_test_support::size;

@@ -1,7 +1,7 @@
 //! Protocols that a program adds to the ports of its node.
 
 use anyhow::{Context as _, Result};
-use qmesh::{Node, Outcome, Protocol};
+use qmesh::{Node, Outcome, net::Protocol};
 use qmesh_tests::{TestMesh, secs, watch};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

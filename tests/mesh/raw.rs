@@ -8,13 +8,14 @@ use std::sync::{
 
 use bytes::Bytes;
 use qmesh::{
-    AnswerMetadataError, CallError, Caller, Code, Codec, Context, Decision, ErrorCode, Failure, Node,
-    NodeRef, Outcome, Reason, Receiver, Rules, Server, ServiceClient, Status,
+    CallError, Caller, Code, Codec, Context, ErrorCode, Failure, Node, NodeRef, Outcome, Reason, Receiver,
+    Rules, Server, ServiceClient, Status,
     description::Description,
     raw::{
         AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawClient, RawContract, RawError, RawRequest,
         RawServer, RawServerError, RawService,
     },
+    server::{AnswerMetadataError, Decision},
     stream,
 };
 use qmesh_tests::{TestMesh, millis, secs};

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use qmesh::{Context, Decision, Failure, Node, Outcome, Reason, Receiver, Rules};
+use qmesh::{Context, Failure, Node, Outcome, Reason, Receiver, Rules, server::Decision};
 use qmesh_tests::{TestMesh, millis};
 use tokio::time::sleep;
 

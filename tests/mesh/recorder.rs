@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use qmesh::{Config, Context, Failure, Node, NodeBuilder, Reason, Receiver, SpanInfo, TraceFilter};
+use qmesh::{
+    Config, Context, Failure, Node, NodeBuilder, Reason, Receiver,
+    diagnostics::{SpanInfo, TraceFilter},
+};
 use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, watch};
 use tokio::time::sleep;
 
@@ -273,7 +276,7 @@ async fn a_failed_call_that_was_not_sampled_leaves_one_span() {
 #[tokio::test(start_paused = true)]
 async fn a_refused_call_is_retained_by_the_serving_node() {
     let mesh = TestMesh::new();
-    let front = FrontServer::new(|| Service).authorize(|_, _, _| qmesh::Decision::Deny);
+    let front = FrontServer::new(|| Service).authorize(|_, _, _| qmesh::server::Decision::Deny);
     let nodes = [
         with_trace_rate(mesh.node("node-0"), 50).serve(front).start().await.unwrap(),
         with_trace_rate(mesh.node("caller"), 0).start().await.unwrap(),

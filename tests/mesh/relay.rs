@@ -2,7 +2,8 @@
 
 use futures_util::future::join_all;
 use qmesh::{
-    Node, NodeInfo,
+    Node,
+    diagnostics::NodeInfo,
     testing::{Mesh, MeshBuilder, each_seed, seeds},
 };
 use qmesh_tests::{

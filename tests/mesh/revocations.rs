@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use qmesh::{Address, Authority, Identity, MeshEvent, Node, Receiver, Role};
+use qmesh::{Address, Authority, Identity, Node, Receiver, diagnostics::MeshEvent, identity::Role};
 use qmesh_tests::{
     TestMesh, millis, secs,
     stranger::{self, Stranger},

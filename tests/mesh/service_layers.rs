@@ -7,7 +7,10 @@ use std::sync::{
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use qmesh::{Failure, Outcome, Reason, Request, Response, ServiceClient};
+use qmesh::{
+    Failure, Outcome, Reason, ServiceClient,
+    layer::{Request, Response},
+};
 use qmesh_tests::{TestMesh, millis, secs, spawn};
 use tokio::time::{Instant, sleep, timeout};
 use tower::{

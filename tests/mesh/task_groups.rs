@@ -3,7 +3,10 @@
 use std::future::pending;
 
 use qmesh::{
-    ActorInfo, ActorState, Context, Finding, MeshEvent, Node, NodeRef, server::TaskGroup, testing::Mesh,
+    Context, Node, NodeRef,
+    diagnostics::{ActorInfo, ActorState, Finding, MeshEvent},
+    server::TaskGroup,
+    testing::Mesh,
 };
 use qmesh_tests::{EXPECTED_PANIC, expect_panics, millis, secs};
 use tokio::time::{sleep, timeout};
@@ -159,7 +162,7 @@ async fn the_panics_of_a_restricted_service_and_of_its_policy_quote_no_data() {
     let node = mesh.node(0);
     let server = KilnServer::new(|| Service).named("vault").authorize(|caller, _, _| {
         assert!(caller.name() == "node-0", "{EXPECTED_PANIC}");
-        qmesh::Decision::Allow
+        qmesh::server::Decision::Allow
     });
     let _served = NodeRef::from(&node).serve(server).await.unwrap();
     node.client_named::<KilnClient>("vault").panic().await.unwrap_err();

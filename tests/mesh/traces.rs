@@ -13,7 +13,7 @@ use opentelemetry::{
         FutureExt as _, SpanContext, TraceContextExt as _, TraceState, Tracer as _, TracerProvider as _,
     },
 };
-use qmesh::{CallError, Context, Failure, Node, Reason, Receiver, Sampling};
+use qmesh::{CallError, Context, Failure, Node, Reason, Receiver, diagnostics::Sampling};
 use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spans::Spans, watch};
 use tokio::time::{sleep, timeout};
 
@@ -385,8 +385,8 @@ async fn refused_calls_have_spans() {
     let mesh = TestMesh::new();
     let mut spans = Spans::default();
     let server = TracedServer::new(Service::default).queue(1).authorize(|_, _, method| match method {
-        "tell" | "upload" | "ask" => qmesh::Decision::Deny,
-        _ => qmesh::Decision::Allow,
+        "tell" | "upload" | "ask" => qmesh::server::Decision::Deny,
+        _ => qmesh::server::Decision::Allow,
     });
     let nodes = [
         spans.record("far", mesh.node("node-0").serve(server), Sampling::Always).start().await.unwrap(),

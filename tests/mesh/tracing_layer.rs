@@ -4,8 +4,9 @@
 
 use opentelemetry::trace::TracerProvider as _;
 use qmesh::{
-    Config, Context, Decision, Node, Sampling, SpanInfo, TraceFilter,
-    diagnostics::LogPage,
+    Config, Context, Node,
+    diagnostics::{LogPage, Sampling, SpanInfo, TraceFilter},
+    server::Decision,
     trace::{TracingLayer, within},
 };
 use qmesh_tests::{

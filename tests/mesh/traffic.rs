@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::{StreamExt as _, future::join_all};
 use qmesh::{
-    Config, Context, Failure, Flow, Latency, Node, Outcome, Reason, Receiver, TapRequest, Traffic, deadlocks,
+    Config, Context, Failure, Node, Outcome, Reason, Receiver,
+    diagnostics::{Flow, Latency, TapRequest, Traffic, deadlocks},
     prelude::CallError,
 };
 use qmesh_tests::{TestMesh, millis, secs, spawn, watch};

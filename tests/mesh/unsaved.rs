@@ -1,6 +1,6 @@
 //! Entities whose `stopping` hook fails or hangs keep their state, and do not block other entities.
 
-use qmesh::{MeshEvent, ServiceClient};
+use qmesh::{ServiceClient, diagnostics::MeshEvent};
 use qmesh_tests::{
     TestMesh,
     accounts::{self, AccountClient, Store},

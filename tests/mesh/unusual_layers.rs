@@ -6,7 +6,10 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
-use qmesh::{Failure, Next, Outcome, Reason, Request, Response, ServiceClient};
+use qmesh::{
+    Failure, Outcome, Reason, ServiceClient,
+    layer::{Next, Request, Response},
+};
 use qmesh_tests::{
     EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
     stranger::{self, Stranger, frame, kind, open_request, read_frame},

@@ -8,7 +8,9 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{ActorState, Node, NodeState, Receiver, RestartPolicy, Server, WarmUp};
+use qmesh::{
+    Node, Receiver, RestartPolicy, Server, diagnostics::ActorState, directory::NodeState, server::WarmUp,
+};
 use qmesh_tests::{
     EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
     stranger::{self, Stranger, frame, kind, open_request, read_frame},

@@ -2,7 +2,7 @@
 //! surviving side must soon report the most precise outcome that it can know.
 
 use anyhow::{Context, Result};
-use qmesh::{Certainty, EndReason, Outcome, Reason, prelude::*, stream};
+use qmesh::{Outcome, Reason, calls::EndReason, diagnostics::Certainty, prelude::*, stream};
 use qmesh_tests::{
     Over, Process, Stalls, millis, secs,
     shapes::{self, HandlerEvent, ShapesClient, Witness},

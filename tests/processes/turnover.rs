@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::{Context, Result};
-use qmesh::{MeshEvent, prelude::*};
+use qmesh::{diagnostics::MeshEvent, prelude::*};
 use qmesh_tests::{Background, Over, Process, Stalls, millis, secs, watch, work::WorkClient};
 use tokio::time::{Instant, sleep, timeout};
 

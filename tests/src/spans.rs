@@ -7,7 +7,7 @@ use opentelemetry::{
     trace::{SpanId, SpanKind, Status},
 };
 use opentelemetry_sdk::trace::{InMemorySpanExporter, SdkTracerProvider, SpanData};
-use qmesh::{NodeBuilder, Sampling, Telemetry};
+use qmesh::{NodeBuilder, Telemetry, diagnostics::Sampling};
 
 /// Collects the spans of several nodes.
 #[derive(Debug, Default)]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use qmesh::{Address, Identity, MemoryNetwork, NodeId};
+use qmesh::{Address, Identity, MemoryNetwork, identity::NodeId};
 use qmesh_transport::{Channel, Dialer, QuicConfig, QuicEndpoint, Session};
 
 /// The kinds of frames.

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use qmesh::{Events, Happened, MeshEvent, Node, NodeState, Snapshot};
+use qmesh::{
+    Node,
+    diagnostics::{Events, Happened, MeshEvent},
+    directory::{NodeState, Snapshot},
+};
 pub use qmesh_test_support::wait::within;
 use tokio::time::{Instant, timeout};
 

@@ -323,7 +323,7 @@ impl ControlClient {
     ///
     /// ```no_run
     /// # async fn watch(mut client: qmesh::diagnostics::ControlClient) -> Result<(), qmesh::diagnostics::ControlError> {
-    /// let mut window = qmesh::rates::Window::new();
+    /// let mut window = qmesh::diagnostics::rates::Window::new();
     /// loop {
     ///     for service in client.rates(&mut window).await?.services {
     ///         println!("{}: {:.0} calls per second", service.service, service.called.rate);

@@ -1,4 +1,4 @@
-//! The call rates of a mesh, as shown by `qmesh top` and the console. Exported as `qmesh::rates`.
+//! The call rates of a mesh, as shown by `qmesh top` and the console. Exported as `qmesh::diagnostics::rates`.
 //!
 //! A [`Window`] holds a few seconds of traffic reports from all nodes, and computes [`MeshRates`] from the
 //! difference between the oldest and the newest.

@@ -320,7 +320,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// Adds a [custom codec](crate::CustomCodec) that callers may use. Every service supports MessagePack and
+    /// Adds a [custom codec](crate::codecs::CustomCodec) that callers may use. Every service supports MessagePack and
     /// JSON, and a contract from a `.proto` file also supports Protobuf. Passing a built-in codec has no
     /// effect.
     #[must_use]
@@ -427,7 +427,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
 
     /// Adds a periodic job, which runs on the state like a [`started`](Self::started) job. It first runs
     /// `period` after startup, and then `period` after each run finishes. Each job has its own period. If a
-    /// job fails, [`MeshEvent::JobFailed`](crate::MeshEvent::JobFailed) reports it, and the service keeps its
+    /// job fails, [`MeshEvent::JobFailed`](crate::diagnostics::MeshEvent::JobFailed) reports it, and the service keeps its
     /// state. A panic restarts the service. With a period of zero, the node does not start.
     #[must_use]
     pub fn every(mut self, period: Duration, job: impl for<'a> Job<'a, S> + 'static) -> Self {
@@ -459,7 +459,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     ///
     /// A denied call is *not executed*, has the reason [`Refused`](crate::Reason::Refused), and is not
     /// retried. The error names the caller's identity and the denied method.
-    /// [`Counts::refused_calls`](crate::Counts::refused_calls) counts denied calls, and the log names one
+    /// [`Counts::refused_calls`](crate::diagnostics::Counts::refused_calls) counts denied calls, and the log names one
     /// denied caller per second.
     #[must_use]
     pub fn authorize(
@@ -505,7 +505,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     ///
     /// - All kinds of calls pass through the layer, both local and remote. Each call is already authorised
     ///   and holds a slot in the [`queue`](Self::queue), so the queue size also limits the calls in the
-    ///   layers. [`Request::caller`](crate::Request::caller) identifies the caller.
+    ///   layers. [`Request::caller`](crate::layer::Request::caller) identifies the caller.
     /// - Calls reach the layers in admission order. If the layers forward them immediately, they start in
     ///   that order.
     /// - A call that the layers drop, fail, or hold until its deadline is *not executed*, and never runs

@@ -126,7 +126,7 @@ pub struct ActorInfo {
     /// session, or the time without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connected: Option<bool>,
-    /// The [job](crate::Job) or `&mut self` method currently running on a service's state. Not reported for
+    /// The [job](crate::server::Job) or `&mut self` method currently running on a service's state. Not reported for
     /// entities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<String>,

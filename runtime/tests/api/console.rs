@@ -6,7 +6,11 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{Authority, Console, ConsoleError, MemoryNetwork, OpenConsole, Rules, prelude::*};
+use qmesh::{
+    Authority, MemoryNetwork, Rules,
+    diagnostics::{Console, ConsoleError, OpenConsole},
+    prelude::*,
+};
 use qmesh_test_support::wait::within;
 
 const TOKEN: &str = "a-token-of-some-length";

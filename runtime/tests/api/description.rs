@@ -4,8 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use qmesh::{
-    Authority, ControlClient, Json, NodeState, Reason,
+    Authority, Json, Reason,
     description::{Description, MethodDescription, ProtobufOrigin},
+    diagnostics::ControlClient,
+    directory::NodeState,
     prelude::*,
     testing::Mesh,
 };

@@ -1,8 +1,9 @@
 //! What the operators' views of mailboxes and topics share: access rules and wording.
 
 use qmesh::{
-    Caller, Decision,
+    Caller,
     inspect::{Cell, Tone},
+    server::Decision,
 };
 
 use crate::Content;

@@ -29,9 +29,10 @@ use std::{
 use futures_util::StreamExt as _;
 use heck::ToSnakeCase as _;
 use qmesh::{
-    Caller, Decision, NodeRef, Rules,
+    Caller, NodeRef, Rules,
     limit::{Limit, Limiter},
     outside::PortCertificate,
+    server::Decision,
 };
 use qmesh_ingress::{Descriptors, accept, budget::Budget, replicas};
 use tokio::net::TcpListener;

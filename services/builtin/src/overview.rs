@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh::{Failure, FromNode};
+use qmesh::{Failure, calls::FromNode};
 
 /// Timeout for an instance's report.
 pub(crate) const REPORT_MAX: Duration = Duration::from_secs(2);

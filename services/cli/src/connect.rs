@@ -12,7 +12,10 @@ mod vacancy;
 use std::{net::IpAddr, path::Path, time::Duration};
 
 use clap::Args;
-use qmesh::{Address, ControlClient, ControlError, NodeInfo};
+use qmesh::{
+    Address,
+    diagnostics::{ControlClient, ControlError, NodeInfo},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{OutputFormat, notice},

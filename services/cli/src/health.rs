@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 pub(crate) use qmesh::__cli::health::reasons_not_ready;
-use qmesh::About;
+use qmesh::diagnostics::About;
 
 /// Counts the distinct nodes that are refused by their peers. Each `About` is the status report of one node.
 pub(crate) fn count_refused<'a>(reports: impl IntoIterator<Item = &'a About>) -> usize {

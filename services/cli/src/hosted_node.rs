@@ -5,7 +5,9 @@ use std::{future::pending, path::PathBuf, process::ExitCode, time::Duration};
 use clap::builder::NonEmptyStringValueParser;
 use qmesh::{
     __cli::{args::NodeArgs, console, reload::Reloader, rules::read},
-    DataDirError, Node, NodeBuilder, OpenConsole, StartError,
+    Node, NodeBuilder, StartError,
+    diagnostics::OpenConsole,
+    identity::DataDirError,
 };
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
 use qmesh_http::AccessLog;

@@ -3,7 +3,10 @@
 use std::{future::pending, io};
 
 pub(crate) use qmesh::__cli::hosting::{Hosting, Plan};
-use qmesh::{Address, Node, NodeBuilder, OpenConsole, ServiceInfo};
+use qmesh::{
+    Address, Node, NodeBuilder,
+    diagnostics::{OpenConsole, ServiceInfo},
+};
 use qmesh_gateway::{PortAddress, Ports};
 use qmesh_services::Stock;
 use qmesh_terminal::{

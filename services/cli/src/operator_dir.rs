@@ -12,9 +12,9 @@ use std::{
 };
 
 use qmesh::{
-    Credentials, Finding, RevocationList, Severity,
-    diagnostics::Warning,
+    diagnostics::{Finding, Severity, Warning},
     files::{self, Access},
+    identity::{Credentials, RevocationList},
     policy::PolicyStatus,
 };
 use qmesh_terminal::text;

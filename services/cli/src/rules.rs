@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use qmesh::{Decision, Role, Rules};
+use qmesh::{Rules, identity::Role, server::Decision};
 use qmesh_terminal::{
     exit::Problem,
     output::{self, OutputFormat, notice},

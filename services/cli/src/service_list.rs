@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use qmesh::ServiceInfo;
+use qmesh::diagnostics::ServiceInfo;
 
 /// Names the application's services, and sums up the internal ones: `shop.Cart, 6 internal`. Without the
 /// former, it says what the latter are for: `6 internal (mailbox, topics)`.

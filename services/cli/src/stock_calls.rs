@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
-use qmesh::{ControlClient, DynamicError, MethodInfo, Receiver, StreamAnswer, StreamTimes};
+use qmesh::{
+    Receiver,
+    calls::{DynamicError, StreamAnswer},
+    diagnostics::{ControlClient, MethodInfo, StreamTimes},
+};
 use qmesh_terminal::exit::{Exit, Problem};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};

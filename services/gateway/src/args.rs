@@ -11,7 +11,8 @@ use std::{
 
 use qmesh::{
     __cli::parse::{durations, paths},
-    Node, NodeRef, ProgramError, RuleError, Rules, files,
+    Node, NodeRef, ProgramError, Rules, files,
+    server::RuleError,
 };
 use qmesh_qtalk::Address;
 use qmesh_schema::{LOCK_FILE_BYTES_MAX, Lock};

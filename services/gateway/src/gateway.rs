@@ -3,7 +3,7 @@
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
-use qmesh::{NodeRef, RuleError, Rules, outside::PortCertificate};
+use qmesh::{NodeRef, Rules, outside::PortCertificate, server::RuleError};
 use qmesh_ingress::Callers;
 use qmesh_schema::Lock;
 use tokio_util::sync::CancellationToken;

@@ -15,7 +15,7 @@ use std::{
 use futures_util::StreamExt as _;
 use http::Request;
 use parking_lot::Mutex;
-use qmesh::{Caller, Failure, NodeId, NodeRef, Outcome, Reason, limit::Limit};
+use qmesh::{Caller, Failure, NodeRef, Outcome, Reason, identity::NodeId, limit::Limit};
 use qmesh_ingress::admission::route_of;
 use tokio::time::sleep;
 

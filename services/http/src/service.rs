@@ -9,12 +9,13 @@ use http::{
     header::{ACCEPT, RETRY_AFTER},
 };
 use qmesh::{
-    Code, Codec, Context, Decision, Failure, NodeRef, Outcome, Reason, Server,
+    Code, Codec, Context, Failure, NodeRef, Outcome, Reason, Server,
     policy::VERSION_KEY,
     raw::{
         AnswerMetadata, Assessment, OwnError, RawAnswer, RawBody, RawCall, RawContract, RawError, RawServer,
         RawServerError, RawService,
     },
+    server::Decision,
     trace::TraceParent,
 };
 use qmesh_ingress::{budget::Budget, headers::TIMEOUT};

@@ -20,7 +20,7 @@ mod validity;
 
 use std::{fmt, path::PathBuf, sync::Arc, time::SystemTime};
 
-use qmesh::{Caller, NodeRef, PeerIdentity};
+use qmesh::{Caller, NodeRef, identity::PeerIdentity};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::{

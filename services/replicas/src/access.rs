@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use qmesh::{Caller, Context, Decision, NodeRef, Role};
+use qmesh::{Caller, Context, NodeRef, identity::Role, server::Decision};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;

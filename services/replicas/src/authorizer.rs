@@ -12,7 +12,9 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use qmesh::{Context, Describe, DynamicClient, NodeRef, Reason, Role, Server, diagnostics::Warning};
+use qmesh::{
+    Context, Describe, DynamicClient, NodeRef, Reason, Server, diagnostics::Warning, identity::Role,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::{

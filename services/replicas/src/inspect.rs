@@ -11,8 +11,9 @@ mod stored;
 use std::{sync::Arc, time::Duration};
 
 use qmesh::{
-    Context, Decision, ErrorCode as _, Server, Status,
+    Context, ErrorCode as _, Server, Status,
     inspect::{Cell, Inspection, Request, Tone, View},
+    server::Decision,
 };
 use tokio::time::timeout;
 

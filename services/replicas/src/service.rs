@@ -4,8 +4,9 @@ use std::{fmt, sync::Arc};
 
 use futures_util::TryFutureExt as _;
 use qmesh::{
-    Caller, Decision, NodeBuilder,
+    Caller, NodeBuilder,
     durable::{STATE_PREFIX, Store},
+    server::Decision,
 };
 
 use crate::{

@@ -1,6 +1,6 @@
 //! What the directory tells about the instances of a workflow. Each announces its version with its companion.
 
-use qmesh::{Context, NodeRecord, NodeRef};
+use qmesh::{Context, NodeRef, directory::NodeRecord};
 
 /// The name of the companion of a workflow.
 pub(crate) fn companion(workflow: &str) -> String {

@@ -10,7 +10,8 @@ use gungraun::{
 };
 use opentelemetry::trace::noop::NoopTracerProvider;
 use qmesh::{
-    Sampling, ServiceClient, Telemetry,
+    ServiceClient, Telemetry,
+    diagnostics::Sampling,
     instructions::{Queue, decode_frames, encode_frames, pick},
 };
 use qmesh_instructions::{Counted, Loopback, PeerContract, PeerServer, Sum, World};

@@ -7,7 +7,9 @@
 use std::{net::Ipv4Addr, time::Duration};
 
 use bytes::Bytes;
-use qmesh::{Address, Authority, Config, Identity, Node, NodeBuilder, Receiver, SeedSource, ServiceClient};
+use qmesh::{
+    Address, Authority, Config, Identity, Node, NodeBuilder, Receiver, ServiceClient, directory::SeedSource,
+};
 use serde_bytes::ByteArray;
 use tokio::{
     runtime::{Builder, Runtime},

@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use qmesh::{Code, Config, Context, Decision, Receiver, Status, testing::Mesh};
+use qmesh::{Code, Config, Context, Receiver, Status, server::Decision, testing::Mesh};
 use qmesh_tests::{millis, secs};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;

@@ -3,7 +3,10 @@
 use std::cell::Cell;
 
 use cbor4ii::core::utils::SliceReader;
-use qmesh::{Codec, CodecError, CustomCodec};
+use qmesh::{
+    Codec,
+    codecs::{CodecError, CustomCodec},
+};
 use serde::{Serialize, de::DeserializeSeed};
 
 pub(crate) const CBOR: Codec = Codec::custom::<Cbor>();

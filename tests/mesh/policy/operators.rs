@@ -3,7 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use qmesh::{
-    Authority, Role,
+    Authority,
+    identity::Role,
     policy::{Change, ChangeError, ChangeRequest, Drained, Operator, Policy, Right, RolloutAction},
     testing::Fault,
 };

@@ -1,6 +1,6 @@
 //! The rules of a policy: access, rate limits, defaults, faults, shares, hedging and ejection.
 
-use qmesh::{Decision, Outcome, Reason, ServiceClient as _, policy::VERSION_KEY, testing::Fault};
+use qmesh::{Outcome, Reason, ServiceClient as _, policy::VERSION_KEY, server::Decision, testing::Fault};
 use qmesh_test_support::size;
 use qmesh_tests::{
     TestMesh, millis, secs,

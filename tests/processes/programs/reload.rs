@@ -5,7 +5,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use qmesh::{Authority, IssueOptions, Outcome, PrivateKey, Reason, Role};
+use qmesh::{
+    Authority, Outcome, Reason,
+    identity::{IssueOptions, PrivateKey, Role},
+};
 use qmesh_test_support::process::ProcessOutput;
 use qmesh_tests::work::WorkClient;
 

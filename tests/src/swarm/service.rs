@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use qmesh::{
-    Context, Decision, Receiver, RestartPolicy, Server,
+    Context, Receiver, RestartPolicy, Server,
+    server::Decision,
     testing::{Ledger, Site},
 };
 use tokio::time::sleep;

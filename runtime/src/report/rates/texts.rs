@@ -7,7 +7,7 @@ use crate::collections::SortErased;
 /// Formats calls per second for display.
 ///
 /// ```
-/// # use qmesh::rates::HumanRate;
+/// # use qmesh::diagnostics::rates::HumanRate;
 /// let texts = [0.0, 0.04, 4.25, 512.3, 12_500.0, 3_000_000.0].map(|rate| HumanRate(rate).to_string());
 /// assert_eq!(texts, ["0", "<0.1", "4.2", "512", "12.5k", "3.0M"]);
 /// ```
@@ -17,7 +17,7 @@ pub struct HumanRate(pub f64);
 /// Formats a fraction from 0 to 1 as a percentage.
 ///
 /// ```
-/// # use qmesh::rates::HumanShare;
+/// # use qmesh::diagnostics::rates::HumanShare;
 /// let texts = [0.0, 0.0004, 0.025, 0.5].map(|share| HumanShare(share).to_string());
 /// assert_eq!(texts, ["0%", "<0.1%", "2.5%", "50%"]);
 /// ```

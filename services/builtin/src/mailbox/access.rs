@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use qmesh::{Cause, Code, Context, Decision, NodeRecord, Role};
+use qmesh::{Cause, Code, Context, directory::NodeRecord, identity::Role, server::Decision};
 use qmesh_ingress::Disclosure;
 use serde::{Deserialize, Serialize};
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
-use qmesh::{NodeState, ServiceClient as _};
+use qmesh::{ServiceClient as _, directory::NodeState};
 use tokio::time::{sleep, timeout};
 
 use crate::mailbox::{
@@ -35,7 +35,7 @@ impl Instance {
                 () = drains.changed() => Vec::new(),
             };
             for change in changes {
-                if let qmesh::Change::Updated { before, after } = change
+                if let qmesh::directory::Change::Updated { before, after } = change
                     && before.incarnation != after.incarnation
                 {
                     self.with(|state| state.members.on_peer_restart(&after.name));

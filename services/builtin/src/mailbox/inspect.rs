@@ -11,7 +11,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use qmesh::{
-    CallError, Code, Context, Outcome, Reason, Role, Server, ServiceClient as _, Status,
+    CallError, Code, Context, Outcome, Reason, Server, ServiceClient as _, Status,
+    identity::Role,
     inspect::{Finding, Inspection, Request, View, count},
 };
 use tokio::time::timeout;

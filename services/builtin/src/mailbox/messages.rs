@@ -8,7 +8,7 @@ mod lease_text;
 
 use std::collections::BTreeMap;
 
-use qmesh::{Cause, Code, Context, Describe, ErrorCode, Outcome, Reason, Role};
+use qmesh::{Cause, Code, Context, Describe, ErrorCode, Outcome, Reason, identity::Role};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::handler::server;

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use qmesh::{Context, Decision, Receiver, RestartPolicy, Server, durable::StoreGuard, limit::Limit};
+use qmesh::{Context, Receiver, RestartPolicy, Server, durable::StoreGuard, limit::Limit, server::Decision};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{sleep, timeout},

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{Context, SHA256};
 use bytes::Bytes;
-use qmesh::{Caller, Credentials, PeerIdentity};
+use qmesh::{
+    Caller,
+    identity::{Credentials, PeerIdentity},
+};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use serde::{Deserialize, Serialize};
 

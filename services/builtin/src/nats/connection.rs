@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use qmesh::{Decision, PeerIdentity, outside::wrong_port::expect_nats};
+use qmesh::{identity::PeerIdentity, outside::wrong_port::expect_nats, server::Decision};
 use qmesh_ingress::budget::{Account, Reservation};
 use serde::Deserialize;
 use tokio::{

@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use heck::ToSnakeCase as _;
 use qmesh::{
-    CallError, Codec, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
+    CallError, Codec, Failure, Json, NodeRef, Outcome, Reason,
+    calls::ServiceError,
     raw::{Meter, RawBody, RawError, RawRequest},
 };
 use qmesh_ingress::{

@@ -9,9 +9,10 @@ use std::{
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use qmesh::{
-    Caller, Decision, NodeRef,
+    Caller, NodeRef,
     limit::{Limit, Limiter},
     outside::{QuicArrival, QuicStream, QuicVisitor},
+    server::Decision,
 };
 use qmesh_ingress::{
     Disclosure,

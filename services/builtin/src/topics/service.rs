@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use qmesh::{Context, Failure, NodeRef, Outcome, Reason, Receiver, Role, Server};
+use qmesh::{Context, Failure, NodeRef, Outcome, Reason, Receiver, Server, identity::Role};
 use tokio::{
     task::JoinSet,
     time::{Instant, interval},

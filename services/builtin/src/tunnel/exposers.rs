@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use qmesh::{CallError, Node, NodeId, NodeRecord, NodeRef, stream};
+use qmesh::{CallError, Node, NodeRef, directory::NodeRecord, identity::NodeId, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::tunnel::{
@@ -26,7 +26,7 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(7);
 /// After this time without a reply, the next exposer is tried concurrently.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
-type Exposer = qmesh::Candidate<TunnelClient>;
+type Exposer = qmesh::calls::Candidate<TunnelClient>;
 
 /// The exposers that a forwarder connects with.
 #[derive(Debug)]

@@ -7,7 +7,8 @@ use std::{
 
 use futures_util::future::try_join_all;
 use qmesh::{
-    Authority, Caller, ControlClient, Json, NodeBuilder, NodeRef, Rules,
+    Authority, Caller, Json, NodeBuilder, NodeRef, Rules,
+    diagnostics::ControlClient,
     inspect::{Action, PAGE_ROWS, Request, Row, Tone, View},
     prelude::*,
 };

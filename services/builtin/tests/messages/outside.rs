@@ -1,6 +1,6 @@
 //! `mailbox.Messages`, as a gateway calls it for external clients.
 
-use qmesh::{CallError, Caller, Decision, Json, NodeRef, ServiceError, prelude::*};
+use qmesh::{CallError, Caller, Json, NodeRef, calls::ServiceError, prelude::*, server::Decision};
 use qmesh_services::mailbox::{Limits, Message, Settings};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

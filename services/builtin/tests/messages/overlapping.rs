@@ -9,7 +9,12 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::join_all};
-use qmesh::{Decision, Next, Node, NodeRef, Outcome, Receiver, Request, ServiceClient as _, limit::Limit};
+use qmesh::{
+    Node, NodeRef, Outcome, Receiver, ServiceClient as _,
+    layer::{Next, Request},
+    limit::Limit,
+    server::Decision,
+};
 use qmesh_services::mailbox::{Durability, MailboxClient, MailboxError, Mailboxes, Message, Receipt};
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;

@@ -1,7 +1,7 @@
 //! A trace travels in the headers of messages. `tests/e2e/messages/test_languages.py` checks the exported spans.
 
 use qmesh::{
-    ControlClient,
+    diagnostics::ControlClient,
     prelude::*,
     trace::{TraceParent, within},
 };

@@ -37,12 +37,15 @@ use std::{
 pub use self::logs::{AboveBars, LOG_FILTER};
 use anyhow::Context as _;
 use indicatif::MultiProgress;
-use qmesh::__cli::{
-    identity::DataDir,
-    parse::durations,
-    signals::{INTERRUPTED, Signals},
+use qmesh::{
+    __cli::{
+        identity::DataDir,
+        parse::durations,
+        signals::{INTERRUPTED, Signals},
+    },
+    Telemetry,
+    diagnostics::{Console, OpenConsole},
 };
-use qmesh::{Console, OpenConsole, Telemetry};
 use qmesh_terminal::{
     next_steps::{self, NextStep},
     output::{self, OutputFormat},

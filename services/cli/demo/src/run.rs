@@ -8,7 +8,12 @@
 use std::{collections::VecDeque, time::Duration};
 
 use anyhow::{bail, ensure};
-use qmesh::{Change, Events, HumanDuration, MeshEvent, Node, Watch, prelude::*};
+use qmesh::{
+    HumanDuration, Node,
+    diagnostics::{Events, MeshEvent},
+    directory::{Change, Watch},
+    prelude::*,
+};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep},

@@ -13,7 +13,10 @@ mod rotate;
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Subcommand;
-use qmesh::{Authority, IdentityError, IssueOptions, Role};
+use qmesh::{
+    Authority,
+    identity::{IdentityError, IssueOptions, Role},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, bold},

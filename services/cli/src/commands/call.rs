@@ -8,8 +8,9 @@ mod streams;
 use std::{path::PathBuf, process::ExitCode, str::FromStr, time::Duration};
 
 use qmesh::{
-    CallError, ControlClient, ControlError, Failure, HumanDuration, Json, MethodInfo, Reason, ServiceError,
-    StreamTimes, Telemetry,
+    CallError, Failure, HumanDuration, Json, Reason, Telemetry,
+    calls::ServiceError,
+    diagnostics::{ControlClient, ControlError, MethodInfo, StreamTimes},
 };
 use qmesh_terminal::{
     exit::{Exit, Problem},

@@ -12,8 +12,8 @@ use std::{
 use anyhow::Context as _;
 use qmesh::{
     __cli::console::{self, ConsoleArgs},
-    Node, NodeBuilder, OpenConsole, StartError,
-    diagnostics::Console,
+    Node, NodeBuilder, StartError,
+    diagnostics::{Console, OpenConsole},
 };
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
 use qmesh_replicas::ReplicaService;

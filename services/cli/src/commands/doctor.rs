@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
-use qmesh::{Authority, ControlClient, Credentials, Diagnosis, Finding, Severity};
+use qmesh::{
+    Authority,
+    diagnostics::{ControlClient, Diagnosis, Finding, Severity},
+    identity::Credentials,
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, coloured, faint, has_colours},
@@ -105,8 +109,11 @@ async fn forgotten(
     let known: Vec<_> = dirs.iter().flat_map(|dir| dir.revocations(credentials)).collect();
     // Ask again, so that a change during the diagnosis does not look like a loss.
     let (own, mut found) = (client.about().await?, Vec::new());
-    let newest =
-        diagnosis.nodes.values().map(qmesh::About::policy_number).fold(own.policy_number(), u64::max);
+    let newest = diagnosis
+        .nodes
+        .values()
+        .map(qmesh::diagnostics::About::policy_number)
+        .fold(own.policy_number(), u64::max);
     let is_current = own.policy_number() == newest && newest > 0;
     let status = if is_current { Some(client.policy_status().await?) } else { None };
     found.extend(dirs.iter().find_map(|dir| dir.forgotten_policy(newest, status.as_ref())));

@@ -5,7 +5,7 @@ mod mailboxes;
 use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
 use qmesh::{
-    ControlClient, ServiceInfo,
+    diagnostics::{ControlClient, ServiceInfo},
     policy::{Change, Drained, DrainedLoad, PolicyStatus},
 };
 use qmesh_services::mailbox;

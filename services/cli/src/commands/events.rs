@@ -5,7 +5,10 @@ mod merge;
 use std::{collections::BTreeSet, io, process::ExitCode, time::Duration};
 
 use jiff::Timestamp;
-use qmesh::{__cli::local_time, ControlClient, ControlError, Happened, MeshEvent, Severity};
+use qmesh::{
+    __cli::local_time,
+    diagnostics::{ControlClient, ControlError, Happened, MeshEvent, Severity},
+};
 use qmesh_terminal::output::{self, Columns, OutputFormat, Shade, coloured, has_colours, notice};
 use tokio::time::sleep;
 

@@ -2,7 +2,10 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use qmesh::{__cli::own_delay::retry_after_stalls, About, ActorInfo, ControlClient, ControlError, NodeInfo};
+use qmesh::{
+    __cli::own_delay::retry_after_stalls,
+    diagnostics::{About, ActorInfo, ControlClient, ControlError, NodeInfo},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},

@@ -3,7 +3,10 @@
 use std::{io::stdin, process::ExitCode};
 
 use anyhow::Context as _;
-use qmesh::{Identity, Invitation, JoinError, Role, files};
+use qmesh::{
+    Identity, files,
+    identity::{Invitation, JoinError, Role},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     next_steps::data_dir_flag,

@@ -10,10 +10,7 @@ use std::{
 };
 
 use jiff::Timestamp;
-use qmesh::{
-    ControlClient, ControlError,
-    diagnostics::{LogFilter, LogLevel, LogRecord},
-};
+use qmesh::diagnostics::{ControlClient, ControlError, LogFilter, LogLevel, LogRecord};
 use qmesh_terminal::output::{self, Columns, OutputFormat, has_colours, notice};
 use tokio::time::sleep;
 

@@ -5,7 +5,12 @@ pub(crate) mod serve;
 use std::{process::ExitCode, time::Duration};
 
 use clap::Subcommand;
-use qmesh::{__cli::local_time, CallError, ControlClient, DynamicError, ServiceError};
+use qmesh::{
+    __cli::local_time,
+    CallError,
+    calls::{DynamicError, ServiceError},
+    diagnostics::ControlClient,
+};
 use qmesh_replicas::{
     Error,
     front::{Counter, MapEntry, Notice, NoticeKind, Page},

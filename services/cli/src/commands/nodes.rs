@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use qmesh::{NodeInfo, ServiceInfo};
+use qmesh::diagnostics::{NodeInfo, ServiceInfo};
 use qmesh_terminal::{
     output::{self, OutputFormat, Shade, Table, TableCell, faint},
     text,

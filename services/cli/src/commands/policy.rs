@@ -11,7 +11,8 @@ use std::{
 
 use clap::Subcommand;
 use qmesh::{
-    ControlClient, files,
+    diagnostics::ControlClient,
+    files,
     policy::{Change, Policy, Remark},
 };
 use qmesh_terminal::{

@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{__cli::has_placeholder_types, ControlClient, ControlError, MethodInfo, ServiceInfo};
+use qmesh::{
+    __cli::has_placeholder_types,
+    diagnostics::{ControlClient, ControlError, MethodInfo, ServiceInfo},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, faint},

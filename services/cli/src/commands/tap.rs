@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{__cli::local_time, ControlClient, ControlError, Failure, Reason, Tap, Tapped};
+use qmesh::{
+    __cli::local_time,
+    Failure, Reason,
+    diagnostics::{ControlClient, ControlError, Tap, Tapped},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, Columns, OutputFormat, Printer, Shade, notice},

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{
+use qmesh::diagnostics::{
     ControlClient, Finding,
     rates::{MeshRates, Window},
 };

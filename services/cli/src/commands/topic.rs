@@ -4,7 +4,10 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::{Subcommand, ValueEnum};
 use qmesh::{
-    __cli::args::NodeArgs, CallError, ControlClient, DynamicError, Failure, NodeBuilder, Reason, ServiceError,
+    __cli::args::NodeArgs,
+    CallError, Failure, NodeBuilder, Reason,
+    calls::{DynamicError, ServiceError},
+    diagnostics::ControlClient,
 };
 use qmesh_services::{
     Content,

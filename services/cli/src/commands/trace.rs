@@ -7,7 +7,11 @@ mod waterfall;
 use std::{cmp::Reverse, collections::BTreeSet, process::ExitCode, time::Duration};
 
 use jiff::Timestamp;
-use qmesh::{__cli::local_time, ControlClient, HumanDuration, TraceFilter, TraceInfo, TraceRow};
+use qmesh::{
+    __cli::local_time,
+    HumanDuration,
+    diagnostics::{ControlClient, TraceFilter, TraceInfo, TraceRow},
+};
 use qmesh_terminal::{
     output::{self, OutputFormat, Shade, Table, TableCell, faint, notice},
     text,

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, process::ExitCode};
 
-use qmesh::{ActorInfo, ActorRow, ActorState, Failure, Reason, diagnostics::foldable_actors};
+use qmesh::{
+    Failure, Reason,
+    diagnostics::{ActorInfo, ActorRow, ActorState, foldable_actors},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, faint},

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use qmesh::{Authority, ControlClient, Identity, IdentityError};
+use qmesh::{Authority, Identity, diagnostics::ControlClient, identity::IdentityError};
 use qmesh_terminal::text;
 
 use super::{

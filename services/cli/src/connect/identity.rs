@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 pub(crate) use qmesh::__cli::identity::{
     DataDir, IdentityArgs, NodeIdentity, name_authority_file, name_certificate_file,
 };
-use qmesh::{__cli::identity::permission_denied, Identity, Role};
+use qmesh::{__cli::identity::permission_denied, Identity, identity::Role};
 use qmesh_terminal::exit::{Exit, Problem};
 
 /// The client name used when the CLI has no certificate of its own.

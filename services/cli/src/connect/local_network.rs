@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh::{Mdns, SeedSource};
+use qmesh::directory::{Mdns, SeedSource};
 use tokio::time::{Instant, sleep};
 
 use super::{identity::NamedIdentity, race::Candidate};

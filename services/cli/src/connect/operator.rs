@@ -3,7 +3,9 @@
 use std::{env, path::PathBuf};
 
 use qmesh::{
-    Authority, ControlClient, ControlError, files,
+    Authority,
+    diagnostics::{ControlClient, ControlError},
+    files,
     policy::{Operator, Right, Signer},
 };
 use qmesh_terminal::{

@@ -2,7 +2,12 @@
 
 use std::{fmt, time::Duration};
 
-use qmesh::{__cli::own_delay::retry_after_stalls, Address, ControlClient, ControlError, DialError};
+use qmesh::{
+    __cli::own_delay::retry_after_stalls,
+    Address,
+    diagnostics::{ControlClient, ControlError},
+    net::DialError,
+};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{identity::NamedIdentity, vacancy};

@@ -1,6 +1,6 @@
 //! The columns of each table: their contents, sort order, and priority on narrow terminals.
 
-use qmesh::rates::{
+use qmesh::diagnostics::rates::{
     CallerRow, Calls, EdgeRow, EndpointRow, HumanRate, HumanShare, MethodRow, NodeRow, ServiceRow, failures,
 };
 use qmesh_terminal::text;
@@ -337,7 +337,7 @@ impl TableRow for EndpointRow {
     }
 }
 
-impl TableRow for qmesh::SessionLoad {
+impl TableRow for qmesh::diagnostics::SessionLoad {
     const COLUMNS: &'static [Column<Self>] = &[
         name(header("SESSION WITH", 12), |row| row.peer.clone(), |row| SortKey::Name(row.peer.clone())),
         name(

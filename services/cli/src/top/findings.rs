@@ -1,7 +1,7 @@
 //! Draws the findings of `qmesh doctor` in `qmesh top`: the first few in a banner above the tables, and all
 //! on a separate page.
 
-use qmesh::{Finding, Severity};
+use qmesh::diagnostics::{Finding, Severity};
 use qmesh_terminal::text;
 use ratatui::{
     Frame,

@@ -1,6 +1,6 @@
 //! The screen of `qmesh top`.
 
-use qmesh::rates::{EndpointRow, HumanRate, HumanShare, MeshRates, NodeRow, ServiceRow};
+use qmesh::diagnostics::rates::{EndpointRow, HumanRate, HumanShare, MeshRates, NodeRow, ServiceRow};
 use qmesh_terminal::text;
 use ratatui::{
     Frame,

@@ -3,9 +3,8 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use qmesh::{
-    Finding,
-    diagnostics::foldable_services,
+use qmesh::diagnostics::{
+    Finding, foldable_services,
     rates::{EdgeRow, MeshRates, NodeRow, ServiceRow},
 };
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};

@@ -8,7 +8,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use qmesh::{Authority, ControlClient, Identity, IssueOptions, Role};
+use qmesh::{
+    Authority, Identity,
+    diagnostics::ControlClient,
+    identity::{IssueOptions, Role},
+};
 use qmesh_test_support::files::move_file;
 use serde_json::{Value, json};
 use tokio::{

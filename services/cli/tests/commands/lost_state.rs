@@ -144,7 +144,7 @@ async fn a_renewed_certificate_brings_the_revocations_to_an_empty_data_directory
     issue(&ca, "alpha", &[], &server).await;
     issue(&ca, "thief", &["--client"], &laptop).await;
     let authority = qmesh::Authority::open(&ca.path().join(".qmesh/authority")).unwrap();
-    authority.revoke("thief", qmesh::Role::Client).unwrap();
+    authority.revoke("thief", qmesh::identity::Role::Client).unwrap();
     issue(&ca, "alpha", &["--renew"], &server).await;
     assert_eq!(call_as(&laptop, "thief.pem", &server.start(&SERVE).await).await, 3);
 }

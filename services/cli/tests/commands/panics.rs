@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use qmesh::{ActorInfo, ActorState};
+use qmesh::diagnostics::{ActorInfo, ActorState};
 use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
 use serde_json::Value;
 use tokio::{

@@ -63,7 +63,7 @@ async fn rules_can_be_tried_without_a_node() {
         |service| ["serve", "echo.Echo", "--authorize", "rules.toml", "--check", "client/ops", service];
     let unknown = host.run(&check("ecoh.Echo/fail")).await;
     assert!(unknown.code == 2 && unknown.stderr.contains("did you mean echo.Echo?"), "{unknown:?}");
-    let id = qmesh::PrivateKey::generate().unwrap().id();
+    let id = qmesh::identity::PrivateKey::generate().unwrap().id();
     std::fs::write(
         host.path().join("rules.toml"),
         rules.replace("client/*\"", &format!("client/*\", \"id/{id}\"")),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh::{Backoff, Export, NodeBuilder, Rules, prelude::*, testing::MemoryStore};
+use qmesh::{Backoff, NodeBuilder, Rules, diagnostics::Export, prelude::*, testing::MemoryStore};
 use qmesh_test_support::{
     process::STEP_TIMEOUT,
     wait::{eventually, within},

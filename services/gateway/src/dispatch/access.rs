@@ -4,7 +4,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use http::HeaderValue;
-use qmesh::{PeerIdentity, Rules};
+use qmesh::{Rules, identity::PeerIdentity};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 

@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
-use qmesh::{Caller, Code, Codec, NodeId, NodeRef, raw::RawClient};
+use qmesh::{Caller, Code, Codec, NodeRef, identity::NodeId, raw::RawClient};
 use qmesh_schema::{Contract, Lock};
 use tokio::{sync::watch, time::timeout};
 

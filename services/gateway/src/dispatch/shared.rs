@@ -3,8 +3,10 @@
 use std::io;
 
 use qmesh::{
-    Caller, Code, Decision, Failure, NodeRef, Outcome, Reason, Role,
+    Caller, Code, Failure, NodeRef, Outcome, Reason,
+    identity::Role,
     limit::{Limit, Limiter},
+    server::Decision,
 };
 use qmesh_ingress::{Callers, Following, Lapsed, Named, Unnamed, Validity, admission, replicas};
 use qmesh_schema::Method;

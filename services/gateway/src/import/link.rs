@@ -17,11 +17,10 @@ use connectrpc::GzipProvider;
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use prost::Message;
 use qmesh::{
-    Backoff, Code, Failure, NodeRef, Outcome, Readiness, Reason, Receiver, files, limit::Limit,
-    outside::WebConnector,
+    Backoff, Code, Failure, NodeRef, Outcome, Reason, Receiver, files, limit::Limit, outside::WebConnector,
+    server::Readiness,
 };
-use qmesh_ingress::budget::Budget;
-use qmesh_ingress::headers::SERVER_AUTHORIZATION;
+use qmesh_ingress::{budget::Budget, headers::SERVER_AUTHORIZATION};
 use tokio::{
     sync::{Mutex, watch},
     task::spawn_blocking,

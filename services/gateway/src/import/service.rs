@@ -7,8 +7,9 @@ use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, stream:
 use http::HeaderMap;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use qmesh::{
-    Cause, ChangeSignal, Code, Codec, Context, Failure, Outcome, Reason, Receiver, Status,
+    Cause, Code, Codec, Context, Failure, Outcome, Reason, Receiver, Status,
     raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService, StreamTrailers},
+    server::ChangeSignal,
 };
 use qmesh_ingress::{budget::Account, open_ended::OpenEnded};
 use tokio::time::timeout;

@@ -14,7 +14,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use lru::LruCache;
 use parking_lot::Mutex;
-use qmesh::{Caller, Code, Failure, NodeId, Outcome, Reason};
+use qmesh::{Caller, Code, Failure, Outcome, Reason, identity::NodeId};
 use qmesh_http::{
     AccessEntry, AccessLog, Client, ClientStream, Connection, MeshMethods, grpc_problem, is_grpc,
     method_name, problem,

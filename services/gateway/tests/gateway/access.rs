@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use http_body_util::Full;
-use qmesh::{Decision, Rules};
+use qmesh::{Rules, server::Decision};
 use qmesh_gateway::{Callers, Gateway};
 use serde_json::Value;
 

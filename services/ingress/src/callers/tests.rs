@@ -7,7 +7,10 @@ use std::{
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use data_encoding::BASE64URL_NOPAD;
-use qmesh::{Authority, Identity, IssueOptions, MemoryNetwork, Node, Role};
+use qmesh::{
+    Authority, Identity, MemoryNetwork, Node,
+    identity::{IssueOptions, Role},
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

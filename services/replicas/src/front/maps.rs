@@ -3,7 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use qmesh::{
-    Context, Describe, Failure, FromNode, Metadata, Receiver, Server, ServiceClient as _, identity::Role,
+    Context, Describe, Failure, Metadata, Receiver, Server, ServiceClient as _, calls::FromNode,
+    identity::Role,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

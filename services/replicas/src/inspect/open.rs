@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use qmesh::{
-    Context, Failure, FromNode, ServiceClient as _,
+    Context, Failure, ServiceClient as _,
+    calls::FromNode,
     inspect::{Cell, Request, Row, Table, Tone, View},
 };
 

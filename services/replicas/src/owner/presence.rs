@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, future::Ready, sync::Arc, time::Duration};
 
-use qmesh::{Caller, Context, Receiver, Role, Server};
+use qmesh::{Caller, Context, Receiver, Server, identity::Role};
 use serde::Deserialize;
 
 use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};

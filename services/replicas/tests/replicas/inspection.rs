@@ -4,7 +4,8 @@ use std::fmt::Debug;
 
 use futures_util::future::try_join_all;
 use qmesh::{
-    Authority, Caller, ControlClient, DynamicClient, Json, NodeRef, Rules,
+    Authority, Caller, DynamicClient, Json, NodeRef, Rules,
+    diagnostics::ControlClient,
     inspect::{PAGE_ROWS, Request, Row, Tone, View},
     prelude::*,
     testing::{MemoryStore, Mesh, simulate},

@@ -3,7 +3,12 @@
 use std::{env, fs, ops::Range, path::Path};
 
 use futures_util::future::try_join_all;
-use qmesh::{Caller, ControlClient, StreamAnswer, StreamTimes, prelude::*};
+use qmesh::{
+    Caller,
+    calls::StreamAnswer,
+    diagnostics::{ControlClient, StreamTimes},
+    prelude::*,
+};
 use qmesh_replicas::{
     ReplicaService, Replicas,
     relay::Relay,

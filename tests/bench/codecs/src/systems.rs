@@ -3,7 +3,10 @@
 use anyhow::Result;
 use cbor4ii::core::utils::SliceReader;
 use prost::Message;
-use qmesh::{Codec, CodecError, CustomCodec};
+use qmesh::{
+    Codec,
+    codecs::{CodecError, CustomCodec},
+};
 use serde::{Serialize, de::DeserializeSeed};
 
 use crate::orders::Order;

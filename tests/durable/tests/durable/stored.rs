@@ -2,7 +2,11 @@
 
 use std::{env, fs, path::Path, process::Command, time::Duration};
 
-use qmesh::{ControlClient, StreamAnswer, StreamTimes, prelude::*};
+use qmesh::{
+    calls::StreamAnswer,
+    diagnostics::{ControlClient, StreamTimes},
+    prelude::*,
+};
 use qmesh_durable_tests::services::{ListClient, ListServer, Values};
 use qmesh_store::Configured;
 use qmesh_test_support::{postgres::Server, wait::eventually};

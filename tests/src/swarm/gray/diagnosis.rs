@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh::{Finding, testing::Mesh};
+use qmesh::{diagnostics::Finding, testing::Mesh};
 use tokio::time::{Instant, sleep};
 
 use super::{gray_fault::GrayFault, scenario::Episode, service};

@@ -1,7 +1,7 @@
 //! What the operator does to files, nodes and the network.
 
 use qmesh::{
-    Role,
+    identity::Role,
     policy::{Change, Drained, Policy},
     testing::Fault,
 };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, future::join_all};
-use qmesh::{MeshEvent, ServiceClient as _};
+use qmesh::{ServiceClient as _, diagnostics::MeshEvent};
 use rand::RngExt as _;
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use qmesh::{
-    Role,
+    identity::Role,
     policy::{Change, ChangeRequest, Operator, Policy, Right, RolloutAction, Signer},
 };
 use rand::RngExt as _;

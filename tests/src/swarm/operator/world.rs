@@ -8,7 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh::{Code, Identity, Role, Status, testing::Mesh};
+use qmesh::{Code, Identity, Status, identity::Role, testing::Mesh};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tempfile::TempDir;
 use tokio::time::sleep;

@@ -5,10 +5,12 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use qmesh::{
-    Callback, CallbackError, Caller, Codec, EndReason, NodeRef, Reason, Remote, RestartPolicy,
+    Callback, Caller, Codec, NodeRef, Reason, Remote, RestartPolicy,
+    calls::EndReason,
     description::Description,
     prelude::*,
     raw::{RawAnswer, RawBody, RawCall, RawClient, RawError, RawRequest, RawServer, RawService},
+    server::CallbackError,
     testing::Mesh,
 };
 use qmesh_test_support::wait::until;

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use qmesh::{Certainty, EndReason, Reason, Remote, RestartPolicy, Rules, prelude::*, testing::Mesh};
+use qmesh::{
+    Reason, Remote, RestartPolicy, Rules, calls::EndReason, diagnostics::Certainty, prelude::*, testing::Mesh,
+};
 use qmesh_test_support::wait::until;
 use tokio::time::{Instant, sleep};
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use qmesh::{Context, Decision, Receiver, Server};
+use qmesh::{Context, Receiver, Server, server::Decision};
 use tokio::{sync::Semaphore, time::timeout};
 
 use crate::{

@@ -10,7 +10,8 @@ use std::{
 
 use parking_lot::Mutex;
 use qmesh::{
-    NodeRef, PeerIdentity, Receiver,
+    NodeRef, Receiver,
+    identity::PeerIdentity,
     trace::{MessageOperation, MessageSpan, OperationType, TraceParent, Within, within},
 };
 use tokio::{

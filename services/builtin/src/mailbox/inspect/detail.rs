@@ -4,8 +4,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use data_encoding::BASE64;
 use qmesh::{
-    Context, Decision, Failure, Outcome, Reason,
+    Context, Failure, Outcome, Reason,
     inspect::{Action, Cell, PAGE_ROWS, Request, Row, Table, Tone, View},
+    server::Decision,
 };
 
 use super::{

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use qmesh::{CallError, Failure, NodeId, Reason};
+use qmesh::{CallError, Failure, Reason, identity::NodeId};
 
 use super::{FirstMessage, KeySearch, first_message, is_encrypting};
 use crate::tunnel::{

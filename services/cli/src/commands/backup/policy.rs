@@ -4,7 +4,8 @@ use std::{path::Path, process::ExitCode};
 
 use anyhow::Context as _;
 use qmesh::{
-    ControlClient, files,
+    diagnostics::ControlClient,
+    files,
     policy::{Change, ChangeError, PolicyStatus, SavedPolicy},
 };
 use qmesh_terminal::{

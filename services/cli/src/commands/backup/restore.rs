@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::Context as _;
 use qmesh::{
-    About,
+    diagnostics::About,
     durable::{Listed, STATE_PREFIX},
 };
 use qmesh_terminal::{

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use qmesh::{Authority, IdentityError};
+use qmesh::{Authority, identity::IdentityError};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, bold},

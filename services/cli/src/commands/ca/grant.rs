@@ -9,7 +9,7 @@ use std::{
 use clap::ArgGroup;
 use qmesh::{
     __cli::{CERTIFICATE_LIFETIME, local_time},
-    IdentityError, IssueOptions, Role,
+    identity::{IdentityError, IssueOptions, Role},
     policy::Right,
 };
 use qmesh_terminal::{

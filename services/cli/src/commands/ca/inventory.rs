@@ -7,8 +7,8 @@ use std::{
 
 use qmesh::{
     __cli::{RETURN_LIFETIME, local_time},
-    Authority, ControlClient,
-    diagnostics::{CertificateReport, IssuedInfo, IssuerReport},
+    Authority,
+    diagnostics::{CertificateReport, ControlClient, IssuedInfo, IssuerReport},
 };
 
 /// How long a missing record matters: a certificate's lifetime, and the 30 days in which it can be renewed.

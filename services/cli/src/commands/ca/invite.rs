@@ -1,6 +1,9 @@
 //! `qmesh ca invite`: prints a token that a new host exchanges for a certificate.
 
-use qmesh::{Address, Issuer, Role};
+use qmesh::{
+    Address,
+    identity::{Issuer, Role},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, notice},

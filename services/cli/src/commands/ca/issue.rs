@@ -2,7 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use qmesh::{Credentials, IdentityError, IssueOptions, PrivateKey, Role, files};
+use qmesh::{
+    files,
+    identity::{Credentials, IdentityError, IssueOptions, PrivateKey, Role},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, bold},

@@ -1,6 +1,11 @@
 //! `qmesh ca list`: lists the issued certificates and the revocations.
 
-use qmesh::{__cli::local_time, Authority, RevocationList, RevokedOwner, diagnostics::IssuedInfo};
+use qmesh::{
+    __cli::local_time,
+    Authority,
+    diagnostics::IssuedInfo,
+    identity::{RevocationList, RevokedOwner},
+};
 use qmesh_terminal::output::{self, OutputFormat, Shade, Table, TableCell, bold, notice};
 use serde_json::{Value, json};
 

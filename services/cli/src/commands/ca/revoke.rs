@@ -2,7 +2,11 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use qmesh::{Authority, ControlClient, ControlError, RevocationList, Role};
+use qmesh::{
+    Authority,
+    diagnostics::{ControlClient, ControlError},
+    identity::{RevocationList, Role},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, bold, notice},
@@ -155,8 +159,9 @@ fn warn_if_unknown(inventory: &Inventory, name: &str, role: Role, output: Output
 async fn nodes_issued_by(node: &mut ControlClient, name: &str) -> Result<Vec<String>, ControlError> {
     // An `About` is a node's report on itself. `abouts` collects one from every node.
     let abouts = node.abouts().await?.into_iter();
-    let depends =
-        |about: &qmesh::About| about.node != name && about.issuing_hosts.iter().any(|host| host == name);
+    let depends = |about: &qmesh::diagnostics::About| {
+        about.node != name && about.issuing_hosts.iter().any(|host| host == name)
+    };
     Ok(abouts.filter(|(_, about)| about.as_ref().is_ok_and(depends)).map(|(node, _)| node).collect())
 }
 

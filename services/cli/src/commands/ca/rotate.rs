@@ -2,7 +2,11 @@
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
-use qmesh::{Authority, ControlClient, diagnostics::CertificateReport, policy::Change};
+use qmesh::{
+    Authority,
+    diagnostics::{CertificateReport, ControlClient},
+    policy::Change,
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, bold, notice},

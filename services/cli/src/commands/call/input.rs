@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{Failure, Json, MethodInfo, Outcome, Reason, Sender, files};
+use qmesh::{Failure, Json, Outcome, Reason, Sender, diagnostics::MethodInfo, files};
 use qmesh_terminal::{exit::Problem, text};
 use serde::de::IgnoredAny;
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};

@@ -7,7 +7,10 @@ use std::{
 };
 
 use qmesh::{
-    CallError, ControlClient, Failure, Json, MethodInfo, Reason, Receiver, StreamAnswer, StreamTimes, stream,
+    CallError, Failure, Json, Reason, Receiver,
+    calls::StreamAnswer,
+    diagnostics::{ControlClient, MethodInfo, StreamTimes},
+    stream,
 };
 use qmesh_terminal::{
     exit::Problem,

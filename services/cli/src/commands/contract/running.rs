@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh::{ControlClient, Reason, description::Description};
+use qmesh::{Reason, description::Description, diagnostics::ControlClient};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{OutputFormat, notice},

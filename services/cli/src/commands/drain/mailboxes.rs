@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh::{CallError, ControlClient, DynamicError, Reason};
+use qmesh::{CallError, Reason, calls::DynamicError, diagnostics::ControlClient};
 use qmesh_services::mailbox;
 use qmesh_terminal::{
     exit::{Exit, Problem},

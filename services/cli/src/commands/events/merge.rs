@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use qmesh::{EventsAnswer, Failure, Happened};
+use qmesh::{
+    Failure,
+    diagnostics::{EventsAnswer, Happened},
+};
 
 /// Maximum events requested per query, summed over all nodes.
 const REQUESTED_MAX: usize = 8192;

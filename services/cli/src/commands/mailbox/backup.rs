@@ -5,8 +5,9 @@ use std::{collections::BTreeMap, io, time::Duration};
 
 use indicatif::{ProgressBar, ProgressStyle};
 use qmesh::{
-    CallError, ControlClient, DynamicError, Failure, MethodInfo, Outcome, Reason, Receiver, ServiceError,
-    StreamAnswer, StreamTimes,
+    CallError, Failure, Outcome, Reason, Receiver,
+    calls::{DynamicError, ServiceError, StreamAnswer},
+    diagnostics::{ControlClient, MethodInfo, StreamTimes},
 };
 use qmesh_services::mailbox::{
     self, MailboxError,

@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use qmesh::{
-    CallError, ControlClient, Credentials, DynamicError, Failure, Outcome, Receiver, ServiceError,
-    StreamAnswer,
+    CallError, Failure, Outcome, Receiver,
+    calls::{DynamicError, ServiceError, StreamAnswer},
+    diagnostics::ControlClient,
+    identity::Credentials,
 };
 use qmesh_services::mailbox::{MailboxError, SERVICE};
 use qmesh_terminal::exit::{Exit, Problem};

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, pin::pin, process::ExitCode, time::Duration};
 
 use anyhow::Context as _;
 use clap::ValueEnum;
-use qmesh::{Caller, Credentials};
+use qmesh::{Caller, identity::Credentials};
 use qmesh_services::{
     Content,
     mailbox::{Assembler, Dead, Ending, Envelope, Lease, Leased, MailboxError, Receive, Settlement},

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode, sync::OnceLock, time::Duration};
 
-use qmesh::{__cli::args::NodeArgs, ActorInfo, Node, NodeBuilder, outside::PortCertificate};
+use qmesh::{__cli::args::NodeArgs, Node, NodeBuilder, diagnostics::ActorInfo, outside::PortCertificate};
 use qmesh_gateway::__cli::parse_address;
 use qmesh_services::{
     mailbox::{self, Embedded, MailboxService, Postgres, StoreError},

@@ -3,7 +3,7 @@
 use std::{process::ExitCode, time::Duration};
 
 use qmesh::{
-    ControlClient,
+    diagnostics::ControlClient,
     policy::{Change, ChangeError, ChangeRequest, PolicyStatus, Right},
 };
 use qmesh_terminal::{

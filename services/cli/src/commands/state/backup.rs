@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::Context as _;
-use qmesh::{Failure, Outcome, Reason, Sender, StreamAnswer, StreamTimes, stream};
+use qmesh::{Failure, Outcome, Reason, Sender, calls::StreamAnswer, diagnostics::StreamTimes, stream};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},

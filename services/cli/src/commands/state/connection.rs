@@ -1,6 +1,8 @@
 //! A connection to the service that administers a durable service's store.
 
-use qmesh::{CallError, Code, ControlClient, ServiceError, Status, durable::STATE_PREFIX};
+use qmesh::{
+    CallError, Code, Status, calls::ServiceError, diagnostics::ControlClient, durable::STATE_PREFIX,
+};
 use qmesh_terminal::exit::{Exit, Problem};
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use futures_util::future::join_all;
-use qmesh::{About, ControlClient, ControlError, NodeInfo, ServiceInfo, durable::STATE_PREFIX};
+use qmesh::{
+    diagnostics::{About, ControlClient, ControlError, NodeInfo, ServiceInfo},
+    durable::STATE_PREFIX,
+};
 use qmesh_services::mailbox;
 use qmesh_terminal::{
     exit::{Exit, Problem},

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use qmesh::{ControlClient, Failure, SpanInfo, TraceFilter, TraceInfo};
+use qmesh::{
+    Failure,
+    diagnostics::{ControlClient, SpanInfo, TraceFilter, TraceInfo},
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{OutputFormat, notice},

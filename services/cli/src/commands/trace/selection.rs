@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use qmesh::TraceRow;
+use qmesh::diagnostics::TraceRow;
 
 /// The traces to list, latest first.
 #[derive(Debug)]

@@ -5,10 +5,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use qmesh::{
-    SpanInfo, Waterfall,
-    diagnostics::{Outline, OutlineRow},
-};
+use qmesh::diagnostics::{Outline, OutlineRow, SpanInfo, Waterfall};
 use qmesh_terminal::{
     output::{self, Shade, bold, faint, shaded},
     text,

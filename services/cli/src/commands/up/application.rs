@@ -6,7 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use qmesh::{Identity, IdentityError, Role, files::read_text};
+use qmesh::{
+    Identity,
+    files::read_text,
+    identity::{IdentityError, Role},
+};
 use qmesh_terminal::exit::Problem;
 
 use super::settings;

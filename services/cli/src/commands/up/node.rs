@@ -9,7 +9,9 @@ use std::{
 
 use qmesh::{
     __cli::{args::NodeArgs, console, rules},
-    Address, Identity, Node, NodeBuilder, NodeRef, OpenConsole, Role,
+    Address, Identity, Node, NodeBuilder, NodeRef,
+    diagnostics::OpenConsole,
+    identity::Role,
 };
 use qmesh_gateway::{__cli::GatewayArgs, PortAddress, Ports};
 use qmesh_replicas::ReplicaService;

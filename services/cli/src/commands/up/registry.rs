@@ -15,9 +15,10 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use qmesh::{
-    Code, Context, Describe, NodeBuilder, NodeRef, Role, Status,
+    Code, Context, Describe, NodeBuilder, NodeRef, Status,
     durable::{STATE_PREFIX, StoreId, StoreRecord},
     files::{self, Access},
+    identity::Role,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::task::spawn_blocking;
@@ -333,7 +334,7 @@ mod tests {
         let node = ReplicaService::new(MemoryStore::new()).serve(node).start().await.unwrap();
         node.ready().await.unwrap();
         let mut changes = node.directory().watch();
-        let has_id = |companion: &qmesh::ServiceRecord| is_valid("a", &companion.version);
+        let has_id = |companion: &qmesh::directory::ServiceRecord| is_valid("a", &companion.version);
         while !node.directory().snapshot().nodes().any(|record| record.services.iter().any(has_id)) {
             changes.next().await;
         }

@@ -1,6 +1,6 @@
 //! Reconstructs calls and their attempts from the spans of a trace. Does no I/O.
 
-use qmesh::SpanInfo;
+use qmesh::diagnostics::SpanInfo;
 use serde::Serialize;
 use serde_json::Value;
 

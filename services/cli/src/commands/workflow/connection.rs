@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use qmesh::{CallError, ControlClient, ServiceError, Status};
+use qmesh::{CallError, Status, calls::ServiceError, diagnostics::ControlClient};
 use qmesh_terminal::exit::{Exit, Problem};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value, json};

@@ -1,6 +1,6 @@
 //! Tests of the rendered screen.
 
-use qmesh::Deadlock;
+use qmesh::diagnostics::Deadlock;
 use ratatui::{Terminal, backend::TestBackend};
 use serde_json::json;
 

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, future, stream};
 use parking_lot::Mutex;
 use qmesh::{
-    Authority, CallLayer, MemoryNetwork, Metadata, Next, NodeBuilder, Reason, Request,
+    Authority, MemoryNetwork, Metadata, NodeBuilder, Reason,
+    layer::{CallLayer, Next, Request},
     outside::PortCertificate,
     policy::{Change, Policy},
     prelude::*,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::LocalBoxFuture;
-use qmesh::{Caller, Codec, NodeRef, Reason, Request, prelude::*, raw::RawRequest};
+use qmesh::{Caller, Codec, NodeRef, Reason, layer::Request, prelude::*, raw::RawRequest};
 use qmesh_services::mailbox::{MailboxClient, Message};
 use serde_json::json;
 use tokio::time::sleep;

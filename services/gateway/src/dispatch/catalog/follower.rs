@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use qmesh::{Backoff, Failure, NodeId, NodeRef, NodeState, description::Description};
+use qmesh::{Backoff, Failure, NodeRef, description::Description, directory::NodeState, identity::NodeId};
 use qmesh_ingress::Disclosure;
 use qmesh_schema::Contract;
 use tokio::time::{Instant, sleep_until};

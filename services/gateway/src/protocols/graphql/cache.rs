@@ -6,7 +6,7 @@ use std::{
 };
 
 use lru::LruCache;
-use qmesh::{Caller, NodeId};
+use qmesh::{Caller, identity::NodeId};
 use tokio::time::Instant;
 
 use super::{

@@ -73,7 +73,7 @@ struct Watch {
     caller: Caller,
     service: String,
     catalog: tokio::sync::watch::Receiver<Arc<Services>>,
-    directory: qmesh::Watch,
+    directory: qmesh::directory::Watch,
     /// Also wakes when the rules change, or a lockout ends.
     drains: qmesh::outside::DrainWatch,
     last_sent: Option<ServingStatus>,

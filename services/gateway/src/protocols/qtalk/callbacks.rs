@@ -8,9 +8,10 @@ use std::{
 
 use bytes::Bytes;
 use qmesh::{
-    Callback, CallbackError, Code, Context,
+    Callback, Code, Context,
     description::Description,
     raw::{RawAnswer, RawBody, RawCall, RawClient, RawError, RawServer, RawService},
+    server::CallbackError,
 };
 use qmesh_ingress::Share;
 use qmesh_qtalk::Peer;

@@ -1,6 +1,6 @@
 //! A node with a GopherPipe port, and a client that encodes its frames without the gateway's code.
 
-use qmesh::{Authority, Export, Identity, MemoryNetwork, Node, NodeBuilder};
+use qmesh::{Authority, Identity, MemoryNetwork, Node, NodeBuilder, diagnostics::Export};
 use qmesh_gateway::{Gateway, PortAddress, Ports};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},

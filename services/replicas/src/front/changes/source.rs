@@ -7,8 +7,9 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use qmesh::{
-    Context, Failure, Reason, Receiver, Role, Server,
+    Context, Failure, Reason, Receiver, Server,
     durable::{Catalog, State},
+    identity::Role,
 };
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@ use data_encoding::BASE64;
 use http::{header::CONTENT_TYPE, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Full};
 use prost::encoding::{WireType, encode_key, encode_varint};
-use qmesh::{Authority, Role, Rules, description::Description, outside::PortCertificate};
+use qmesh::{Authority, Rules, description::Description, identity::Role, outside::PortCertificate};
 use qmesh_bench_harness::{
     certificates::Side,
     host::Host,

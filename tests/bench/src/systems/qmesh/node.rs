@@ -3,7 +3,7 @@
 use std::{hint::black_box, net::Ipv4Addr, time::Duration};
 
 use anyhow::{Context, Result};
-use qmesh::{Address, Config, Identity, Node, NodeBuilder, SeedSource};
+use qmesh::{Address, Config, Identity, Node, NodeBuilder, directory::SeedSource};
 use qmesh_bench_harness::{certificates::Certificates, scenarios::Scenario, system::Target};
 use tokio::time::{interval, sleep, timeout};
 

@@ -4,7 +4,7 @@ use opentelemetry_sdk::{
     error::OTelSdkResult,
     trace::{SdkTracerProvider, SpanData, SpanExporter},
 };
-use qmesh::{Config, Sampling, Telemetry};
+use qmesh::{Config, Telemetry, diagnostics::Sampling};
 use qmesh_bench_harness::system::Threads;
 
 use super::placement::Placement;

@@ -88,7 +88,7 @@ fn transport(tuning: Tuning) -> Arc<TransportConfig> {
     if tuning.ack_policy == AckPolicy::QmeshDefault {
         let mut fewer = AckFrequencyConfig::default();
         fewer
-            .ack_eliciting_threshold(qmesh::QuicConfig::default().unacknowledged_packets.into())
+            .ack_eliciting_threshold(qmesh::net::QuicConfig::default().unacknowledged_packets.into())
             .max_ack_delay(Some(ACKNOWLEDGEMENT_DELAY));
         config.ack_frequency_config(Some(fewer));
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
-use qmesh::{Address, CallError, ControlClient, Failure, Identity};
+use qmesh::{Address, CallError, Failure, Identity, diagnostics::ControlClient};
 use qmesh_tests::{Tally, millis, secs, spawn};
 use serde_json::json;
 use tokio::{

@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use qmesh::{Address, ControlClient, Identity, NodeInfo};
+use qmesh::{
+    Address, Identity,
+    diagnostics::{ControlClient, NodeInfo},
+};
 use qmesh_tests::{millis, secs, spawn};
 use tokio::{
     task::JoinHandle,

@@ -3,7 +3,11 @@
 use std::{net::Ipv4Addr, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use qmesh::{Address, ControlClient, Identity, StreamAnswer, StreamTimes};
+use qmesh::{
+    Address, Identity,
+    calls::StreamAnswer,
+    diagnostics::{ControlClient, StreamTimes},
+};
 use qmesh_tests::{millis, secs, spawn};
 use serde_json::json;
 use tokio::{

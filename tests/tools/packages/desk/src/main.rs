@@ -3,7 +3,7 @@
 use std::error::Error;
 
 use contracts::{Book, BookClient, BookServer, Line, Refused};
-use qmesh::{Authority, TraceFilter, prelude::*};
+use qmesh::{Authority, diagnostics::TraceFilter, prelude::*};
 
 #[derive(Default)]
 struct Lines(Vec<Line>);
