@@ -427,8 +427,8 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
 
     /// Adds a periodic job, which runs on the state like a [`started`](Self::started) job. It first runs
     /// `period` after startup, and then `period` after each run finishes. Each job has its own period. If a
-    /// job fails, [`MeshEvent::JobFailed`](crate::diagnostics::MeshEvent::JobFailed) reports it, and the service keeps its
-    /// state. A panic restarts the service. With a period of zero, the node does not start.
+    /// job fails, [`MeshEvent::JobFailed`](crate::diagnostics::MeshEvent::JobFailed) reports it, and the
+    /// service keeps its state. A panic restarts the service. With a period of zero, the node does not start.
     #[must_use]
     pub fn every(mut self, period: Duration, job: impl for<'a> Job<'a, S> + 'static) -> Self {
         self.lifecycle.intervals.push((period, NamedJob::new(job)));

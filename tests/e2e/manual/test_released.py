@@ -52,8 +52,8 @@ def recipe(checkout: Path, name: str) -> list[str]:
 def upgraded(name: str, command: str) -> str:
     for difference in TABLES["differences"]:
         if (name, command) == (difference["page"], difference["command"]):
-            if difference["step"] not in (ROOT / "docs/operate/upgrades.md").read_text():
-                raise ValueError(f"docs/operate/upgrades.md lacks the step: {difference['step']}")
+            if difference["step"] not in (ROOT / "CHANGELOG.md").read_text():
+                raise ValueError(f"CHANGELOG.md lacks the step: {difference['step']}")
             return str(difference["instead"])
     return command
 

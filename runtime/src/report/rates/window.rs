@@ -26,8 +26,9 @@ const MISSED_MAX: u32 = 3;
 
 /// A sliding window of traffic reports from all nodes, from which rates are computed.
 ///
-/// [`ControlClient::rates`](crate::diagnostics::ControlClient::rates) adds one report per node. Rates cover the last five
-/// seconds, so query about once per second. An unresponsive node keeps its rates for three queries.
+/// [`ControlClient::rates`](crate::diagnostics::ControlClient::rates) adds one report per node. Rates cover
+/// the last five seconds, so query about once per second. An unresponsive node keeps its rates for three
+/// queries.
 #[derive(Debug, Default)]
 pub struct Window {
     nodes: VecMap<String, Samples>,
