@@ -14,6 +14,8 @@ Setting: TypeAlias = str | int | float | bool | os.PathLike[str] | Sequence[str]
 Role: TypeAlias = Literal["caller", "provider", "server"]
 #: Long enough for a supervisor to replace all of its workers.
 SUPERVISED_LINGER_MS = 5000
+#: The node refuses a larger settings file.
+FILE_BYTES_MAX = 16 << 20
 
 
 @dataclass(frozen=True)
@@ -45,9 +47,11 @@ class Settings:
         path = Path(self._given("config") or "qmesh.toml")
         if not path.exists():
             return {}
+        # Reading a pipe would leave nothing for the node.
+        if not path.is_file() or path.stat().st_size > FILE_BYTES_MAX:
+            return None
         try:
-            # Reading a pipe would leave nothing for the node.
-            return tomllib.loads(path.read_text(encoding="utf-8")) if path.is_file() else None
+            return tomllib.loads(path.read_text(encoding="utf-8"))
         except (OSError, ValueError):
             # The node explains what is wrong with the file.
             return None
