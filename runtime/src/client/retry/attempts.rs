@@ -100,10 +100,6 @@ pub(crate) enum ReachedEndpoint {
 
 /// An endpoint for a call with streams. A remote endpoint comes with a dedicated channel.
 #[derive(Debug)]
-#[expect(
-    clippy::large_enum_variant,
-    reason = "destructured immediately; a box would allocate for each stream"
-)]
 pub(crate) enum StreamEndpoint {
     Local(Arc<Endpoint>),
     Remote(DedicatedChannel),

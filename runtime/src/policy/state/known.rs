@@ -13,7 +13,6 @@ use crate::{
         canary::{Verdict, Verdicts},
         edit::MeshView,
         entry::Entries,
-        in_force::InForce,
         signed::{Text, Texts},
     },
     time::duration::millis,
