@@ -107,8 +107,6 @@ mod client;
 #[cfg(feature = "node")]
 mod codec;
 #[cfg(feature = "node")]
-mod collections;
-#[cfg(feature = "node")]
 mod config;
 #[cfg(feature = "console")]
 mod console;

@@ -3,7 +3,6 @@
 
 mod changes;
 mod executor;
-mod join;
 mod panic;
 #[cfg(feature = "testing")]
 mod process;
@@ -30,7 +29,6 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use changes::{ChangeSubscription, Changes, until};
 pub(crate) use executor::{Executor, Shards};
-pub(crate) use join::join_all;
 pub(crate) use panic::{OnPanic, Panic};
 #[cfg(feature = "testing")]
 pub(crate) use process::Process;

@@ -69,7 +69,6 @@ const RUNTIME: Crate = Crate {
         "contract",
         // Settings and shared utilities.
         "debug",
-        "collections",
         "opaque",
         "random",
         "time",

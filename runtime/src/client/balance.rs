@@ -16,7 +16,7 @@ mod split;
 mod ticket;
 mod tier;
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use qmesh_discovery::{NodeRecord, Snapshot};
@@ -32,17 +32,17 @@ pub(crate) use self::{
     ticket::{AnswerKind, Basis, CountedCall, StreamTicket, Ticket},
     tier::Tier,
 };
-use crate::{collections::VecMap, node::NodeInner, policy::model, report::Ejection};
+use crate::{node::NodeInner, policy::model, report::Ejection};
 
 /// Statistics for each instance of the multi-instance services that this node calls. The directory limits the
 /// number of services and instances.
 #[derive(Debug, Default)]
-pub(crate) struct Instances(Mutex<VecMap<Arc<str>, KnownService>>);
+pub(crate) struct Instances(Mutex<BTreeMap<Arc<str>, KnownService>>);
 
 #[derive(Debug)]
 struct KnownService {
     health: Arc<ServiceHealth>,
-    instances: VecMap<NodeId, Arc<Instance>>,
+    instances: BTreeMap<NodeId, Arc<Instance>>,
 }
 
 impl Instances {
@@ -59,7 +59,7 @@ impl Instances {
             services.retain(|name, _| !snapshot.endpoints(name).is_empty());
         }
         let KnownService { health, instances } = services.entry(Arc::clone(service)).or_insert_with(|| {
-            KnownService { health: Arc::new(ServiceHealth::new(node, service)), instances: VecMap::new() }
+            KnownService { health: Arc::new(ServiceHealth::new(node, service)), instances: BTreeMap::new() }
         });
         let ejection = node.policy().policy.services.get(&**service).and_then(|policy| policy.ejection);
         health.with_outliers(|outliers, _| outliers.configure(ejection.unwrap_or(model::Ejection::DEFAULT)));

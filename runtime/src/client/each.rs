@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use qmesh_discovery::NodeRecord;
 
-use crate::{client::Route, collections::SortErased, node::NodeInner};
+use crate::{client::Route, node::NodeInner};
 
 /// Maximum instances that `each` calls concurrently. The next is called when one replies.
 const CONCURRENCY_MAX: usize = 256;
@@ -41,7 +41,7 @@ where
             (id, FromNode { node, answer })
         });
         let mut answers: Vec<_> = stream::iter(calls).buffer_unordered(CONCURRENCY_MAX).collect().await;
-        answers.sort_erased_by(|(id, one), (other_id, other)| (&one.node, id).cmp(&(&other.node, other_id)));
+        answers.sort_by(|(id, one), (other_id, other)| (&one.node, id).cmp(&(&other.node, other_id)));
         answers.into_iter().map(|(_, answer)| answer).collect()
     }
 }

@@ -19,7 +19,6 @@ use std::{
 use serde_json::Value;
 
 use super::{probe, spelling};
-use crate::collections::SortErased;
 
 /// Maximum suspects per JSON value.
 const SUSPECTS_MAX: usize = 256;
@@ -137,7 +136,7 @@ impl FieldNames {
         if !is_decoded || suspects.is_empty() {
             return;
         }
-        suspects.sort_erased_by_key(|suspect| suspect.repeats);
+        suspects.sort_by_key(|suspect| suspect.repeats);
         suspects.truncate((EXAMINED_BYTES_MAX / bytes.max(1)).max(EXAMINED_MIN));
         let mut insert = |suspect: &Suspect, index, entry: Entry<'_>| {
             probe::observe(|| decode(Some(&Pass::new(Task::Insert(suspect.object, index, entry)))))

@@ -9,7 +9,6 @@ use serde_json::{Value, json};
 use crate::{
     call::Caller,
     client::{JsonCall, call_json},
-    collections::VecMap,
     console::{deletes, rates, texts::with_texts, traces},
     control::{
         inspection,
@@ -112,7 +111,7 @@ pub(super) async fn trace_list(node: &Arc<NodeInner>, filter: traces::ListFilter
 /// Returns the retained traces whose id starts with `id`, each as a waterfall (a timeline of its spans) with its
 /// `outline`.
 pub(super) async fn waterfalls(node: &Arc<NodeInner>, id: String) -> JsonAnswer {
-    let mut traces: VecMap<String, Vec<SpanInfo>> = VecMap::new();
+    let mut traces: BTreeMap<String, Vec<SpanInfo>> = BTreeMap::new();
     for answer in questions::everywhere(node, &Query::Trace { trace: id }).await.into_values() {
         let Answer::Spans(spans) = answer else { continue };
         for span in spans {

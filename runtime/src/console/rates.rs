@@ -11,7 +11,6 @@ use tokio::{
 
 use crate::{
     call::{Failure, Reason},
-    collections::CollectByInsert,
     console::texts::with_texts,
     control::{
         query::{Answer, Query},
@@ -51,7 +50,7 @@ impl Rates {
             return Ok(rates.clone());
         }
         let answers = questions::everywhere(node, &Query::Traffic).await;
-        let traffic = answers.into_iter().map(|(name, answer)| (name, traffic(answer))).collect_by_insert();
+        let traffic = answers.into_iter().map(|(name, answer)| (name, traffic(answer))).collect();
         // `asked` names the node through which the mesh was queried.
         let answers = Answers { asked: node.name().to_owned(), nodes: node.node_infos(), traffic };
         let measured = cache.window.add(answers);

@@ -6,7 +6,6 @@ use qmesh_discovery::NodeState;
 use qmesh_transport::Address;
 
 use crate::{
-    collections::CollectByInsert,
     control::{history, policy, traffic},
     events,
     node::{
@@ -80,7 +79,7 @@ impl NodeInner {
             failing: self.diagnostics().failed_calls.list(),
             queues: traffic::services(self),
             given_up: self.given_up(),
-            rejected: rejected.map(|(reason, count)| (gossip::label(reason), count)).collect_by_insert(),
+            rejected: rejected.map(|(reason, count)| (gossip::label(reason), count)).collect(),
             gone,
             departures,
             draining: draining.map(|record| record.name.clone()).collect(),
@@ -89,7 +88,7 @@ impl NodeInner {
             missing: alone.map(|alone| alone.missing).unwrap_or_default(),
             restart_loops: self.restart_loops(),
             refused,
-            revocations: lists.map(|list| (list.authority().to_string(), list.number())).collect_by_insert(),
+            revocations: lists.map(|list| (list.authority().to_string(), list.number())).collect(),
             // Whether this node's own certificate is revoked. `revoke` only queries the lists.
             revoked: self.revocations().revoke(&credentials.peer_identity()),
             unserved: unserved.keys().cloned().collect(),
@@ -171,12 +170,12 @@ impl NodeInner {
         let schema = |endpoint: &Arc<Endpoint>| {
             Some((endpoint.name().to_owned(), format!("{:016x}", endpoint.schema_digest()?)))
         };
-        self.endpoints().iter().filter_map(schema).collect_by_insert()
+        self.endpoints().iter().filter_map(schema).collect()
     }
 
     fn failed_reloads(&self) -> BTreeMap<String, String> {
         let failures = self.diagnostics().reloads.failures();
-        failures.into_iter().map(|(what, why)| (what, events::why(why))).collect_by_insert()
+        failures.into_iter().map(|(what, why)| (what, events::why(why))).collect()
     }
 
     fn unreachable_infos(&self) -> Vec<UnreachableInfo> {
@@ -204,7 +203,7 @@ impl NodeInner {
             let found = UnsavedEntities { count: entities as u64, why: events::why(why) };
             (entities > 0).then(|| (endpoint.name().to_owned(), found))
         };
-        self.endpoints().iter().filter_map(unsaved).collect_by_insert()
+        self.endpoints().iter().filter_map(unsaved).collect()
     }
 
     fn restart_loops(&self) -> Vec<RestartLoop> {
@@ -219,8 +218,6 @@ impl NodeInner {
     /// Returns the services that their supervisor no longer restarts, each with its last failure.
     pub(crate) fn given_up(&self) -> BTreeMap<String, String> {
         let failed = self.service_actors().filter(|(_, actor)| actor.state == ActorState::Failed);
-        failed
-            .map(|(name, actor)| (name, events::why(actor.last_failure.unwrap_or_default())))
-            .collect_by_insert()
+        failed.map(|(name, actor)| (name, events::why(actor.last_failure.unwrap_or_default()))).collect()
     }
 }

@@ -3,8 +3,9 @@
 //! The judge is the first instance that responds, and all callers try them in the same order: by rendezvous
 //! hashing, with stable instances first. Any node evaluates the reports that it gets, so there is no election.
 
-use std::{future::ready, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use qmesh_discovery::NodeRecord;
 use qmesh_transport::NodeId;
@@ -13,7 +14,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     client::balance::Placement,
-    collections::{SortErased, VecMap},
     control::query::Answer,
     events::MeshEvent,
     node::NodeInner,
@@ -28,7 +28,6 @@ use crate::{
         versions::RolloutState,
     },
     report::policy::{CanaryFigures, CanaryState, CanaryStatus},
-    task::join_all,
 };
 
 /// Timeout for delivering a caller's counts to a canary's judge. The counts are then lost.
@@ -50,7 +49,7 @@ struct Running<'a> {
 /// Reports, judges and checks deadlines for as long as the node runs. Costs nothing without a canary or a fault.
 pub(crate) async fn run(node: &Arc<NodeInner>) -> ! {
     // The judges to skip, each until a time.
-    let (skipped, waiting_in) = (&Mutex::new(VecMap::new()), &mut VecMap::new());
+    let (skipped, waiting_in) = (&Mutex::new(BTreeMap::new()), &mut BTreeMap::new());
     let judge_all = |in_force: Arc<InForce>| {
         running(&in_force).for_each(|running| judge(node, &running, waiting_in));
         ready(())
@@ -92,13 +91,13 @@ fn running(in_force: &InForce) -> impl Iterator<Item = Running<'_>> {
 /// The possible judges, best first.
 fn judges(node: &NodeInner, service: &str, rollout: &Rollout) -> Vec<Arc<NodeRecord>> {
     let (mut records, seed) = (node.snapshot().endpoints(service).to_vec(), xxh3_64(service.as_bytes()));
-    records.sort_erased_by_key(|it| {
+    records.sort_by_key(|it| {
         (it.has_version(service, &rollout.canary.version), xxh3_64_with_seed(it.id.as_bytes(), seed))
     });
     records
 }
 
-async fn report(node: &Arc<NodeInner>, running: Running<'_>, skipped: &Mutex<VecMap<NodeId, Instant>>) {
+async fn report(node: &Arc<NodeInner>, running: Running<'_>, skipped: &Mutex<BTreeMap<NodeId, Instant>>) {
     let Running { service, rollout, step, .. } = running;
     let Some(counts) = rollout.counter.take() else { return };
     let report = StepReport { service: service.to_owned(), rollout: rollout.canary.rollout, step, counts };
@@ -138,7 +137,7 @@ fn receive(node: &NodeInner, StepReport { service, rollout: id, step, counts }: 
 }
 
 /// `waiting_in` has, by service, the rollout and step for which this node last reported that it waits.
-fn judge(node: &NodeInner, running: &Running<'_>, waiting_in: &mut VecMap<String, (u64, usize)>) {
+fn judge(node: &NodeInner, running: &Running<'_>, waiting_in: &mut BTreeMap<String, (u64, usize)>) {
     let Running { service, rollout, step, .. } = *running;
     let is_first_choice = judges(node, service, rollout).first().is_some_and(|first| first.id == node.id());
     let (decision, [stable, canary]) = {

@@ -18,7 +18,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     call::{Caller, Failure, Reason},
-    collections::SortErased,
     control::{
         query::{Answer, Query},
         questions,
@@ -296,7 +295,7 @@ impl Search {
             .iter()
             .filter_map(|IssuerLink { link, issuing }| Some((rank(issuing)?, node.random().next(), link)));
         let mut ranked: Vec<_> = ranked.collect();
-        ranked.sort_erased_by_key(|(rank, tiebreak, _link)| (*rank, *tiebreak));
+        ranked.sort_by_key(|(rank, tiebreak, _link)| (*rank, *tiebreak));
         let ranked = ranked.into_iter().take(ISSUERS_MAX);
         let requests: Vec<BoxFuture<'_, _>> =
             ranked.map(|(_, _, link)| query_issuer(link, &self.query).boxed()).collect();

@@ -3,7 +3,7 @@
 //! Each endpoint is long-polled for a revision that differs from the last one seen. The query includes that
 //! revision, so a change between two polls is detected by the next poll.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{
     FutureExt, StreamExt,
@@ -19,7 +19,6 @@ use crate::{
         Failure, Reason,
         stream::{Receiver, Sender, stream},
     },
-    collections::VecMap,
     control::{
         query::{Answer, Query, RevisionQuery},
         questions,
@@ -81,7 +80,7 @@ impl Watch {
         }
         let mut directory = self.node.directory().watch();
         let mut polls = FuturesUnordered::new();
-        let mut abort_handles = VecMap::<NodeId, AbortHandle>::new();
+        let mut abort_handles = BTreeMap::<NodeId, AbortHandle>::new();
         // The first batch of changes lists all live nodes.
         let mut changes = directory.next().now_or_never().unwrap_or_default();
         loop {

@@ -7,7 +7,6 @@ use qmesh_discovery::NodeState;
 use crate::{
     call::{Failure, Reason},
     client,
-    collections::SortErased,
     control::{
         query::{Answer, Query, RawAnswer},
         questions,
@@ -103,9 +102,7 @@ async fn fetch(node: &Arc<NodeInner>, service: &str, wait_max: Duration) -> Resu
     }
     let snapshot = node.snapshot();
     let mut records: Vec<_> = snapshot.nodes().filter(|record| offers(record, service)).collect();
-    records.sort_erased_by_key(|record| {
-        (record.state != NodeState::Ready, Reverse(record.generation), record.id)
-    });
+    records.sort_by_key(|record| (record.state != NodeState::Ready, Reverse(record.generation), record.id));
     let mut failure = Failure::not_sent(Reason::NoEndpoint, format!("no node serves {service}"));
     for record in records.into_iter().take(DESCRIBERS_MAX) {
         let query = Query::Describe { service: service.to_owned(), timeout_ms: 0 };

@@ -15,7 +15,6 @@ use tokio::time::{Instant, sleep};
 use crate::{
     call::Caller,
     codec::Json,
-    collections::SortErased,
     control::{
         query::{Answer, InstanceCall, Query},
         questions, server,
@@ -134,7 +133,7 @@ async fn ask_services<S: Source>(source: &mut S, mesh_reports: &mut MeshReports)
 fn record(mesh_reports: &mut MeshReports, service: String, found: Result<Vec<Finding>, String>) {
     match found {
         Ok(mut found) => {
-            found.sort_erased_by_key(|finding| finding.severity != Severity::Error);
+            found.sort_by_key(|finding| finding.severity != Severity::Error);
             mesh_reports.of_services.entry(service).or_default().extend(found.into_iter().take(FINDINGS_MAX));
         }
         Err(why) => drop(mesh_reports.unchecked.insert(service, why)),

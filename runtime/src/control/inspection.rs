@@ -8,7 +8,6 @@ use tokio::time::Instant;
 use crate::{
     call::Caller,
     client::{self, JsonCall},
-    collections::VecMap,
     control::query::{Answer, InstanceCall},
     node::NodeInner,
     report::Inspected,
@@ -20,7 +19,7 @@ const INSTANCE_CALLS_MAX: usize = 128;
 
 /// Merges the nodes' responses into one entry per service with views, sorted by name.
 pub(crate) fn with_views(answers: BTreeMap<String, Answer>) -> Vec<Inspected> {
-    let mut services = VecMap::new();
+    let mut services = BTreeMap::new();
     for (node, answer) in answers {
         let Answer::Inspected(of_node) = answer else { continue };
         for instance in of_node.into_iter().filter(|it| it.has_views) {

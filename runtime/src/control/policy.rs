@@ -7,7 +7,6 @@ use tokio::time::Instant;
 use crate::{
     call::{Failure, Reason},
     client::balance::Placement,
-    collections::{CollectByInsert, SortErased},
     control::{canaries, query::Answer, versions},
     durable::StoreRecord,
     node::NodeInner,
@@ -39,7 +38,7 @@ pub(super) fn for_author(node: &NodeInner, texts: u64) -> Answer {
     });
     let dead = node.dead_nodes();
     let knows_all = node.unresponsive_peers().iter().all(|name| dead.iter().any(|it| it.node.name == *name));
-    let missing = knows_all.then(|| dead.into_iter().flat_map(|it| it.node.services).collect_by_insert());
+    let missing = knows_all.then(|| dead.into_iter().flat_map(|it| it.node.services).collect());
     let mesh = MeshView { instances: instances.collect(), missing, requires_policy: node.requires_policy() };
     Answer::Policy(Transfer { mesh, ..node.policy_state().transfer(texts) })
 }
@@ -71,7 +70,7 @@ pub(super) fn of_node(node: &NodeInner) -> NodePolicy {
     let faults = in_force.faults().map(|(fault, _)| fault.scope.line).collect();
     NodePolicy {
         faults,
-        canaries: excluded.chain(canaries).collect_by_insert(),
+        canaries: excluded.chain(canaries).collect(),
         conflicts: conflicts(&in_force).map(|it| (it.number, it.by)).collect(),
         unused: versions::unused(node, &in_force),
         unmatched_splits: versions::unmatched_splits(&snapshot, &in_force),
@@ -108,7 +107,7 @@ fn status_under(node: &NodeInner, policy: NodePolicy, in_force: &InForce) -> Nod
     let judged = canaries::statuses(node, in_force).filter(|it| it.judge.as_deref() == Some(node.name()));
     let folder = node.folder().filter(|_| in_force.drained.iter().any(|it| it.node == node.name()));
     let store_records = folder.map(StoreRecord::files_in).unwrap_or_default();
-    NodeStatus { policy, busy, store_records, judged: judged.collect_by_insert() }
+    NodeStatus { policy, busy, store_records, judged: judged.collect() }
 }
 
 /// Combines all nodes' answers to `Query::PolicyOfNode`.
@@ -131,7 +130,7 @@ pub(crate) fn status(node: &NodeInner, mut answers: BTreeMap<String, Answer>) ->
         source: in_force.policy.source.clone(),
         unix_ms: in_force.unix_ms,
         undo_steps: in_force.undo_steps,
-        faults: faults.collect_by_insert::<BTreeMap<_, _>>(),
+        faults: faults.collect::<BTreeMap<_, _>>(),
         drained: in_force.drained.iter().cloned().collect(),
         canaries: canaries::statuses(node, &in_force).collect(),
         absent: node.dead_nodes().into_iter().map(|dead| dead.node.name).collect(),
@@ -146,7 +145,7 @@ pub(crate) fn status(node: &NodeInner, mut answers: BTreeMap<String, Answer>) ->
     status
         .absent
         .extend(node.missing_peers().into_iter().flatten().filter(|name| !answers.contains_key(name)));
-    status.absent.sort_erased_by(Ord::cmp);
+    status.absent.sort();
     status.absent.dedup();
     for (name, answer) in answers {
         match answer {

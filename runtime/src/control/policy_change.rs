@@ -3,7 +3,6 @@
 use qmesh_transport::{Credentials, PolicySignatureError, RevocationList, Right};
 
 use crate::{
-    collections::CollectByInsert,
     control::{
         diagnosis::Source,
         query::{Answer, Query},
@@ -104,7 +103,7 @@ fn unexpected_response() -> ChangeError {
 }
 
 fn verdicts_of(known: &Transfer) -> Verdicts {
-    known.verdicts.iter().map(|it| ((it.service.clone(), it.rollout), it.clone())).collect_by_insert()
+    known.verdicts.iter().map(|it| ((it.service.clone(), it.rollout), it.clone())).collect()
 }
 
 /// Refuses early what the nodes would refuse, even if it would change nothing.

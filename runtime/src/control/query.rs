@@ -9,7 +9,6 @@ use crate::{
     call::{CallError, Failure},
     client::DynamicError,
     codec::Json,
-    collections::CollectByInsert,
     description::Description,
     events::Happened,
     node::diagnostics::dead_nodes::DeadNode,
@@ -410,7 +409,7 @@ impl RawAnswer {
 
 /// Decodes each node's response on its own, so that an unreadable one does not hide the others.
 pub(crate) fn decode_all(answers: BTreeMap<String, RawAnswer>) -> BTreeMap<String, Answer> {
-    answers.into_iter().map(|(node, answer)| (node, answer.decode())).collect_by_insert()
+    answers.into_iter().map(|(node, answer)| (node, answer.decode())).collect()
 }
 
 /// Converts milliseconds to a call timeout, clamped to one day.

@@ -1,12 +1,11 @@
 //! Collects the traffic of the node.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Reason},
-    collections::{SortErased, VecMap},
     node::NodeInner,
     report::{ServiceLoad, SessionLoad, Tap, TapQuery, Traffic},
     service::Endpoint,
@@ -50,7 +49,7 @@ pub(crate) async fn tap(node: &NodeInner, request: &TapQuery) -> Result<Tap, Fai
 /// Returns the load of each local service.
 pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
     let now = Instant::now();
-    let actors: VecMap<_, _> = node.service_actors().collect();
+    let actors: BTreeMap<_, _> = node.service_actors().collect();
     let load = |endpoint: Arc<Endpoint>| {
         let (depth, oldest) = (endpoint.depth(), endpoint.oldest_wait(now));
         let (runs, queued_call) = match endpoint.blocking_call() {
@@ -77,7 +76,7 @@ pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
 /// Returns the node's sessions, sorted by peer name.
 pub(crate) fn sessions(node: &NodeInner) -> Vec<SessionLoad> {
     let mut sessions: Vec<_> = node.links().iter().map(|link| session(node, link)).collect();
-    sessions.sort_erased_by(|one, other| one.peer.cmp(&other.peer));
+    sessions.sort_by(|one, other| one.peer.cmp(&other.peer));
     sessions
 }
 

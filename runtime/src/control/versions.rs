@@ -5,11 +5,7 @@ use std::collections::BTreeMap;
 use qmesh_discovery::{NodeRecord, Snapshot};
 
 use crate::{
-    client::balance::Placement,
-    collections::{CollectByInsert, SortErased},
-    events,
-    node::NodeInner,
-    policy::in_force::InForce,
+    client::balance::Placement, events, node::NodeInner, policy::in_force::InForce,
     report::policy::ExcludedVersion,
 };
 
@@ -44,7 +40,7 @@ pub(super) fn unused(node: &NodeInner, in_force: &InForce) -> BTreeMap<String, S
         {
             return None;
         }
-        reasons.sort_erased_by(Ord::cmp);
+        reasons.sort();
         let why = if reasons.is_empty() {
             "the policy names it, but none is ready".to_owned()
         } else {
@@ -52,7 +48,7 @@ pub(super) fn unused(node: &NodeInner, in_force: &InForce) -> BTreeMap<String, S
         };
         Some((service, events::why(why)))
     });
-    unused.collect_by_insert()
+    unused.collect()
 }
 
 fn why_unused(in_force: &InForce, record: &NodeRecord, service: &str) -> Option<String> {

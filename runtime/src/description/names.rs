@@ -4,14 +4,16 @@
 //! refer to another type. The `Describe` derive therefore marks each schema with the [`origin`] of its type,
 //! and the name is generated from that origin.
 
-use std::{borrow::Cow, collections::BTreeSet};
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use heck::ToUpperCamelCase as _;
 use schemars::JsonSchema;
 use serde_json::{Map, Value};
 
 use super::remotes::CONTRACT;
-use crate::collections::{CollectByInsert, VecMap};
 
 /// The keyword under which the derive stores the origin. It is removed from the final description.
 const ORIGIN: &str = "x-qmesh-origin";
@@ -19,7 +21,7 @@ const ORIGIN: &str = "x-qmesh-origin";
 const REFERENCE: &str = "#/$defs/";
 
 /// Maps the definition names that one schemars generator assigned to the stable names that replace them.
-pub(super) struct Names(VecMap<String, String>);
+pub(super) struct Names(BTreeMap<String, String>);
 
 /// The Rust type that a definition represents.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,7 +49,7 @@ impl Names {
                 None => used_names.insert(name.clone()),
             };
         }
-        let mut chosen = VecMap::new();
+        let mut chosen = BTreeMap::new();
         for &origin in &origins {
             let is_unambiguous = |modules: usize, name: &String| {
                 let mut same_name =
@@ -76,7 +78,7 @@ impl Names {
     /// Renames the definitions.
     pub(super) fn definitions(&self, definitions: Map<String, Value>) -> Map<String, Value> {
         let renamed = |(name, schema)| (self.0.get(&name).cloned().unwrap_or(name), self.schema(schema));
-        definitions.into_iter().map(renamed).collect_by_insert()
+        definitions.into_iter().map(renamed).collect()
     }
 
     /// Rewrites a schema's references to the new names, and removes its origins.

@@ -1,7 +1,7 @@
 //! The type information that `#[qmesh::service]` generates for a contract, and its conversion to a
 //! [`Description`].
 
-use std::{marker::PhantomData, ops::Deref};
+use std::{collections::BTreeMap, marker::PhantomData, ops::Deref};
 
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value};
@@ -10,7 +10,7 @@ use super::{
     Description, MethodDescription, ParameterDescription, TypeDescription, merge, names::Names,
     remotes::Level,
 };
-use crate::{call::Method, collections::VecMap};
+use crate::call::Method;
 
 /// The doc comments and types of a contract.
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl Outline {
     pub(crate) fn describe(&self, name: &str, methods: &[Method], level: Level) -> Description {
         // schemars numbers same-named types that lack the `Describe` derive in the order of first use.
         // Sorting by name keeps those numbers stable when methods or parameters are reordered.
-        let by_name: VecMap<_, _> = methods.iter().map(|method| method.name).zip(&self.methods).collect();
+        let by_name: BTreeMap<_, _> = methods.iter().map(|method| method.name).zip(&self.methods).collect();
         let mut generators = Generators::new(by_name.into_values().flat_map(MethodOutline::types), level);
         let methods = methods.iter().zip(&self.methods);
         let methods = methods.map(|(method, outline)| outline.describe(method, &mut generators)).collect();
@@ -94,7 +94,7 @@ impl Outline {
 impl MethodOutline {
     /// Returns all types of the method, with the parameters sorted by name.
     fn types(&self) -> impl Iterator<Item = &TypeOutline> {
-        let parameters: VecMap<_, _> = self.parameters.iter().map(|(name, ty)| (name, ty)).collect();
+        let parameters: BTreeMap<_, _> = self.parameters.iter().map(|(name, ty)| (name, ty)).collect();
         parameters.into_values().chain(&self.upload).chain([&self.answer]).chain(&self.error)
     }
 

@@ -40,7 +40,6 @@ use crate::{
     },
     client::{JsonCall, call_json},
     codec::{Codec, Json},
-    collections::CollectByInsert,
     contract::{Code, Status},
     inspect::{Inspection, Request, View},
     report::STATE_PREFIX,
@@ -221,7 +220,7 @@ impl StateAdmin for Admin {
             key,
             version: state.is_some().then_some(version),
             state,
-            reminders: reminders.into_iter().map(|(name, reminder)| (name, reminder.due)).collect_by_insert(),
+            reminders: reminders.into_iter().map(|(name, reminder)| (name, reminder.due)).collect(),
             outbox: outbox.iter().map(|delivery| delivery.call.to_string()).collect(),
             work,
             has_more_rows: rows.len() > SHOWN_ROWS_MAX,
@@ -229,7 +228,7 @@ impl StateAdmin for Admin {
                 .iter()
                 .take(SHOWN_ROWS_MAX)
                 .map(|(id, row)| (id.clone(), rows::preview(id, row)))
-                .collect_by_insert(),
+                .collect(),
         })
     }
 

@@ -1,7 +1,7 @@
 //! What a program declares about a durable service: its store, reminders, schedules and migrations.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -15,7 +15,6 @@ use super::{format::terms, store::Store};
 use crate::{
     call::Reason,
     codec::{BadArguments, Codec},
-    collections::VecMap,
     description::StateDescription,
     service::NamedJob,
     time::duration::millis,
@@ -94,11 +93,11 @@ pub(super) type Index<S> = Box<dyn Fn(&S) -> Vec<String> + Send + Sync>;
 pub(super) struct Definition<S> {
     pub(super) store: Option<Arc<dyn Store>>,
     /// The jobs of reminders and schedules, by name.
-    pub(super) jobs: VecMap<String, NamedJob<S>>,
-    pub(super) schedules: VecMap<String, Box<dyn Schedule>>,
+    pub(super) jobs: BTreeMap<String, NamedJob<S>>,
+    pub(super) schedules: BTreeMap<String, Box<dyn Schedule>>,
     /// The conversions to the current version, by the version that they read.
-    pub(super) migrations: VecMap<u32, Migration<S>>,
-    pub(super) indexes: VecMap<String, Index<S>>,
+    pub(super) migrations: BTreeMap<u32, Migration<S>>,
+    pub(super) indexes: BTreeMap<String, Index<S>>,
     /// Set for a raw service, whose version and shape no Rust type has.
     pub(super) described: Option<StateDescription>,
     /// The first invalid setting.

@@ -10,7 +10,6 @@ use tokio::{
 
 use crate::{
     call::{Cancel, Failure, Reason},
-    collections::SortErased,
     contract::CallbackId,
     node::{NodeInner, ROOT, services::probe},
     random,
@@ -183,7 +182,7 @@ impl NodeInner {
     /// Returns the endpoints of all services by name, followed by the callbacks in start order.
     pub(crate) fn endpoints_with_callbacks(&self) -> Vec<Arc<Endpoint>> {
         let mut callbacks: Vec<_> = self.callbacks.0.lock().running.values().cloned().collect();
-        callbacks.sort_erased_by_key(|callback| callback.number);
+        callbacks.sort_by_key(|callback| callback.number);
         let mut endpoints = self.endpoints();
         endpoints.extend(callbacks.iter().map(|callback| Arc::clone(&callback.endpoint)));
         endpoints

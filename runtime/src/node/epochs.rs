@@ -7,8 +7,6 @@ use std::collections::BTreeSet;
 
 use qmesh_transport::NodeId;
 
-use crate::collections::CollectByInsert;
-
 /// Number of slots. A node's epochs all have the same remainder modulo this number, called its slot. There
 /// are more slots than nodes in the largest mesh.
 const SLOTS: u64 = 2048;
@@ -41,7 +39,7 @@ impl Epochs {
         }
         self.nodes.extend(nodes);
         if self.nodes.len() as u64 > SLOTS {
-            self.nodes = nodes.iter().copied().chain([self.own]).collect_by_insert();
+            self.nodes = nodes.iter().copied().chain([self.own]).collect();
         }
         let mut taken = BTreeSet::new();
         for node in self.nodes.range(..=self.own) {

@@ -6,7 +6,6 @@ use qmesh_discovery::{NodeRecord, NodeState};
 use qmesh_transport::{Address, NodeId};
 
 use crate::{
-    collections::{CollectByInsert, SortErased},
     node::{NodeInner, ROOT},
     report::{NodeInfo, ServiceInfo},
     supervisor::ActorInfo,
@@ -26,7 +25,7 @@ impl NodeInner {
     pub(crate) fn node_infos(&self) -> Vec<NodeInfo> {
         let snapshot = self.snapshot();
         let mut infos: Vec<_> = snapshot.nodes().map(|record| self.node_info(record)).collect();
-        infos.sort_erased_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
+        infos.sort_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
         infos
     }
 
@@ -67,8 +66,7 @@ impl NodeInner {
             let mut nodes: Vec<_> = records.iter().map(|record| record.name.clone()).collect();
             nodes.sort_unstable();
             let versions = records.iter().filter_map(|record| Some(record.service(name)?.version.clone()));
-            let versions =
-                Vec::from_iter(versions.filter(|it| !it.is_empty()).collect_by_insert::<BTreeSet<_>>());
+            let versions = Vec::from_iter(versions.filter(|it| !it.is_empty()).collect::<BTreeSet<_>>());
             let warming = if self.is_warming(name) { vec![self.name().to_owned()] } else { Vec::new() };
             ServiceInfo {
                 name: name.to_owned(),
@@ -79,7 +77,7 @@ impl NodeInner {
             }
         };
         let own = self.own_service_names();
-        let mut names: BTreeSet<_> = snapshot.service_names().collect_by_insert();
+        let mut names: BTreeSet<_> = snapshot.service_names().collect();
         names.extend(own.iter().map(String::as_str).filter(|name| self.is_warming(name)));
         names.into_iter().map(info).collect()
     }

@@ -7,11 +7,12 @@ pub(crate) mod known;
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use self::known::IssuerInfo;
-use crate::{node::NodeInner, task::join_all, wire::link::Link};
+use crate::{node::NodeInner, wire::link::Link};
 
 /// Timeout for establishing a session with a member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -13,7 +13,6 @@ use tokio::time::{sleep, timeout};
 pub(super) use self::questions::{answer, answer_claim};
 use crate::{
     call::key::{Candidate, Owners, VersionShare},
-    collections::CollectByInsert,
     node::NodeInner,
     service::{Answered, Instance, Instances, KeyHost, Member, WaitGraph},
     task::{self, ChangeSubscription},
@@ -93,7 +92,7 @@ impl KeyHost for NodeInner {
             let is_instance = record.service(service).is_some();
             (record.id, Member { incarnation: record.incarnation, is_instance })
         };
-        self.snapshot().nodes().filter(|record| record.id != self.id()).map(member).collect_by_insert()
+        self.snapshot().nodes().filter(|record| record.id != self.id()).map(member).collect()
     }
 
     fn has_left(&self, node: NodeId, incarnation: u64) -> bool {

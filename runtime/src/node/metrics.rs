@@ -1,6 +1,7 @@
 //! The metrics that are read from a node: its sessions, queues, directory, gossip and counters.
 
 use std::{
+    collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{Arc, atomic::Ordering::Relaxed},
 };
@@ -9,7 +10,6 @@ use qmesh_discovery::Rejection;
 use tokio::time::Instant;
 
 use crate::{
-    collections::VecMap,
     limit::Limiter,
     node::{NodeInner, peers::gossip},
     report::StoreReport,
@@ -274,7 +274,7 @@ pub(crate) fn unlabelled(count: u64) -> Vec<Reading> {
 }
 
 fn count_by_label(key: &'static str, values: impl Iterator<Item = String>) -> Vec<Reading> {
-    let mut counts = VecMap::new();
+    let mut counts = BTreeMap::new();
     for value in values {
         *counts.entry(value).or_insert(0) += 1;
     }

@@ -41,7 +41,6 @@ use qmesh_transport::{CloseCode, NodeId};
 use tokio::{sync::mpsc, time::MissedTickBehavior};
 
 use crate::{
-    collections::SortErased,
     events::{self, MeshEvent},
     node::{NodeInner, Peer, ROOT, peers::hello::GreetedSession},
     supervisor::{ActorKind, ChildSpec, SupervisorRef, looper},
@@ -122,7 +121,7 @@ impl NodeInner {
 
     fn peers_by_id(&self) -> Vec<Arc<Peer>> {
         let mut peers: Vec<_> = self.peers.0.iter().map(|peer| Arc::clone(&peer)).collect();
-        peers.sort_erased_by_key(|peer| peer.id());
+        peers.sort_by_key(|peer| peer.id());
         peers
     }
 }

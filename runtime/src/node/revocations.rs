@@ -1,6 +1,6 @@
 //! Applies certificate revocation lists, and [spreads](super::spread) them by their sequence numbers.
 
-use std::{io, path::Path, sync::Arc};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use qmesh_transport::{
@@ -9,7 +9,6 @@ use qmesh_transport::{
 
 use crate::{
     call::Failure,
-    collections::{SortErased, VecMap},
     events::{self, MeshEvent},
     node::{
         NodeInner,
@@ -167,7 +166,7 @@ impl NodeInner {
         let mut lists = self.revocations().lists();
         // What is left of a lost list must not end the lockout of a peer.
         lists.retain(|list| !self.has_lost(|file| is_replaced_by(file, list)));
-        let newest: VecMap<_, _> = lists.iter().map(|list| (list.authority(), list.number())).collect();
+        let newest: BTreeMap<_, _> = lists.iter().map(|list| (list.authority(), list.number())).collect();
         let number = |list: RevocationList| ListNumber {
             authority: list.authority().as_bytes().to_vec(),
             number: list.number(),
@@ -189,7 +188,7 @@ impl NodeInner {
         };
         // Keep the lists of other CAs too, which this node may trust later.
         let mut lists: Vec<_> = announced.lists.into_iter().filter_map(list).collect();
-        lists.sort_erased_by_key(|list| !is_relevant(list, &authorities));
+        lists.sort_by_key(|list| !is_relevant(list, &authorities));
         link.announced_lists.lock().lists = lists.iter().copied().take(ANNOUNCED_MAX).collect();
         if self.lacks_list_from(link) {
             self.lists_announced.bump();

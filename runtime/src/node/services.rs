@@ -19,7 +19,6 @@ use qmesh_discovery::{AnnounceError, NodeState, ServiceRecord};
 
 use crate::{
     call::{Caller, Failure, Reason},
-    collections::{CollectByInsert, SortErased},
     description::ProtobufOrigin,
     events::{EventLog, MeshEvent},
     limit::{Limit, Limiter},
@@ -191,7 +190,7 @@ impl NodeInner {
         };
         let mut records: Vec<_> = self.services.offers.iter().map(|offer| record(&offer)).collect();
         records.retain(|record| self.service(&record.name).is_some());
-        records.sort_erased_by(|one, other| one.name.cmp(&other.name));
+        records.sort_by(|one, other| one.name.cmp(&other.name));
         records
     }
 
@@ -374,7 +373,7 @@ impl NodeInner {
             let active = endpoint.entities()?.entities() as u64;
             Some((endpoint.name().to_owned(), StoreReport { active, ..endpoint.store()?.report() }))
         };
-        self.endpoints().iter().filter_map(report).collect_by_insert()
+        self.endpoints().iter().filter_map(report).collect()
     }
 
     /// Makes the node's readiness depend on the store of a running service.
@@ -384,30 +383,26 @@ impl NodeInner {
 
     /// The stores that keep the node from being ready, by service.
     pub(crate) fn unusable_stores(&self) -> BTreeMap<String, UnusableStore> {
-        self.services
-            .stores
-            .iter()
-            .filter_map(|store| Some((store.key().clone(), store.report()?)))
-            .collect_by_insert()
+        self.services.stores.iter().filter_map(|store| Some((store.key().clone(), store.report()?))).collect()
     }
 
     /// The ids of the stores that are older copies, by service.
     pub(crate) fn rolled_back_stores(&self) -> BTreeMap<String, String> {
         let stores = self.services.stores.iter();
-        stores.filter_map(|store| Some((store.key().clone(), store.rolled_back()?))).collect_by_insert()
+        stores.filter_map(|store| Some((store.key().clone(), store.rolled_back()?))).collect()
     }
 
     /// The services whose stores have standbys that may lack confirmed writes.
     pub(crate) fn asynchronous_stores(&self) -> BTreeSet<String> {
         let stores = self.services.stores.iter().filter(|store| store.has_asynchronous_standbys());
-        stores.map(|store| store.key().clone()).collect_by_insert()
+        stores.map(|store| store.key().clone()).collect()
     }
 
     /// The endpoints of the services on this node, by name.
     pub(crate) fn endpoints(&self) -> Vec<Arc<Endpoint>> {
         let mut endpoints: Vec<_> =
             self.services.offers.iter().map(|entry| Arc::clone(&entry.endpoint)).collect();
-        endpoints.sort_erased_by(|one, other| one.name().cmp(other.name()));
+        endpoints.sort_by(|one, other| one.name().cmp(other.name()));
         endpoints
     }
 }

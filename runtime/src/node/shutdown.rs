@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use qmesh_discovery::NodeState;
 use qmesh_transport::CloseCode;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -19,7 +19,6 @@ use crate::{
     node::{NodeInner, data_dir::DataDir},
     report::findings::count,
     service::Endpoint,
-    task::join_all,
     time::duration::millis,
     wire::{control, messages::control::Kind as ControlKind},
 };

@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use futures_util::future::join_all;
 #[cfg(all(unix, feature = "stdio"))]
 use qmesh_transport::StdioEndpoint;
 use qmesh_transport::{
@@ -14,7 +15,7 @@ use qmesh_transport::{
     NodeId, Protocols, QuicEndpoint, Session, StreamEndpoint,
 };
 
-use crate::{config::Config, task::join_all};
+use crate::config::Config;
 
 /// The sockets of a node.
 #[derive(Clone, Debug, Default)]

@@ -1,18 +1,16 @@
 //! The services whose program [leaves their keys](super::yielding) to other instances.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use qmesh_discovery::NodeRecord;
-
-use crate::collections::VecMap;
 
 /// Selects the instances that may take the keys.
 pub(crate) type Successors = Arc<dyn Fn(&NodeRecord) -> bool + Send + Sync>;
 
 /// By service. No predicate runs under the lock.
 #[derive(Default)]
-pub(super) struct Yields(pub(super) Mutex<VecMap<String, Successors>>);
+pub(super) struct Yields(pub(super) Mutex<BTreeMap<String, Successors>>);
 
 impl Yields {
     pub(super) fn contains(&self, service: &str) -> bool {

@@ -3,13 +3,17 @@
 //! Each entry is a register of its own, which needs one right. Changes of different entries therefore never
 //! overwrite each other, and a node can verify each without its history.
 
-use std::{cmp::Reverse, collections::BTreeSet, fmt, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    sync::Arc,
+};
 
 use qmesh_transport::Right;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    collections::{CollectByInsert, SortErased, VecMap},
     policy::{
         document::{File, FileId},
         model::Canary,
@@ -109,12 +113,12 @@ impl Entries {
     fn merge_list(mut all: Vec<&Arc<Entry>>) -> Self {
         // A pause on one side of a partition does not take back the end of a rollout on the other.
         let end = |it: &Entry| it.plan().map(|plan| plan.control).filter(|it| *it >= Control::Expired);
-        all.sort_erased_by_key(|it| Reverse((end(it), it.number)));
+        all.sort_by_key(|it| Reverse((end(it), it.number)));
         let mut subjects = BTreeSet::new();
         all.retain(|it| subjects.insert(it.value.subject()));
-        all.sort_erased_by_key(|it| Reverse((it.number, it.file().map(|file| file.id))));
+        all.sort_by_key(|it| Reverse((it.number, it.file().map(|file| file.id))));
         let files: Vec<_> = all.iter().filter_map(|it| it.file()).collect();
-        let (mut undrains, mut rollouts) = (0..UNDRAINS_MAX, VecMap::new());
+        let (mut undrains, mut rollouts) = (0..UNDRAINS_MAX, BTreeMap::new());
         all.retain(|it| match &it.value {
             Value::File(file) => !files.iter().any(|other| other.replaces(file)),
             Value::Undrain(_) => undrains.next().is_some(),
@@ -131,7 +135,7 @@ impl Entries {
     /// Adds the entries of `others` about which these say nothing. Their files replace none of these, and their
     /// readmissions count only if they `may_widen`.
     pub(crate) fn or(&self, others: &Self, may_widen: bool) -> Self {
-        let subjects: BTreeSet<_> = self.iter().map(|it| it.value.subject()).collect_by_insert();
+        let subjects: BTreeSet<_> = self.iter().map(|it| it.value.subject()).collect();
         let others = others.iter().filter(|it| !subjects.contains(&it.value.subject()));
         let others = others.filter(|it| may_widen || !matches!(it.value, Value::Readmit { .. }));
         Self(self.iter().chain(others).cloned().collect())
@@ -143,7 +147,7 @@ impl Entries {
 
     /// The entries that are not in `earlier`.
     pub(crate) fn since<'a>(&'a self, earlier: &'a Self) -> impl Iterator<Item = &'a Arc<Entry>> {
-        let known: BTreeSet<_> = earlier.iter().map(|it| (it.number, it.value.subject())).collect_by_insert();
+        let known: BTreeSet<_> = earlier.iter().map(|it| (it.number, it.value.subject())).collect();
         self.iter().filter(move |it| !known.contains(&(it.number, it.value.subject())))
     }
 
@@ -160,14 +164,14 @@ impl Entries {
     pub(crate) fn drained(&self) -> BTreeSet<Drained> {
         self.iter()
             .filter_map(|it| if let Value::Drain(it) = &it.value { Some(it.clone()) } else { None })
-            .collect_by_insert()
+            .collect()
     }
 
     /// The rollouts whose verdicts matter, with their services.
     pub(crate) fn rollouts(&self) -> BTreeSet<(String, u64)> {
         let planned =
             self.iter().filter_map(|it| Some((it.value.service()?.to_owned(), it.plan()?.canary.rollout)));
-        planned.chain(self.files().flat_map(|(_, file)| file.rollouts())).collect_by_insert()
+        planned.chain(self.files().flat_map(|(_, file)| file.rollouts())).collect()
     }
 }
 

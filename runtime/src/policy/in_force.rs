@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use crate::{
     call::{Caller, Failure, Reason, released::allowed_by},
-    collections::CollectByInsert,
     config::deadline_after,
     policy::{
         canary::{Progress, Rollout, Verdicts},
@@ -99,10 +98,7 @@ impl InForce {
         let now = Instant::now();
         let hedgers = policy.services.iter().filter_map(|(name, service)| {
             let methods = service.hedge.as_ref()?.value.iter();
-            Some((
-                name.clone(),
-                methods.map(|method| (method.clone(), Arc::new(Hedger::new()))).collect_by_insert(),
-            ))
+            Some((name.clone(), methods.map(|method| (method.clone(), Arc::new(Hedger::new()))).collect()))
         });
         let rollouts = versions.iter().filter_map(|(service, versions)| {
             let current = versions.current()?;
@@ -115,9 +111,9 @@ impl InForce {
             drained: entries.drained(),
             entries: entries.clone(),
             conflicts,
-            rollouts: rollouts.collect_by_insert(),
+            rollouts: rollouts.collect(),
             versions,
-            hedgers: hedgers.collect_by_insert(),
+            hedgers: hedgers.collect(),
             limiters: policy.limits.iter().map(|_| Arc::default()).collect(),
             fault_ends: policy
                 .faults

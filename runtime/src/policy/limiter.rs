@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{call::Caller, collections::VecMap, policy::model::Limit, time::rate_limit::RateLimit};
+use crate::{call::Caller, policy::model::Limit, time::rate_limit::RateLimit};
 
 /// Maximum callers with a bucket of their own, for one rate limit at one instance. Full buckets are dropped
 /// first. Further callers share one bucket.
@@ -15,7 +15,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The buckets of one rate limit, by service.
 #[derive(Debug, Default)]
-pub(super) struct Limiter(Mutex<VecMap<String, Buckets>>);
+pub(super) struct Limiter(Mutex<BTreeMap<String, Buckets>>);
 
 #[derive(Debug)]
 struct Buckets {

@@ -7,7 +7,6 @@ use serde::Serialize;
 
 use crate::{
     call::{pattern::CallerPattern, submethod},
-    collections::SortErased,
     description::Description,
     policy::model::{Policy, Scope, ServicePolicy, Setting},
     report::{
@@ -63,7 +62,7 @@ impl Policy {
                 "no [[allow]] names a node, so calls between services are refused".to_owned(),
             );
         }
-        review.remarks.sort_erased_by(Ord::cmp);
+        review.remarks.sort();
         review.remarks
     }
 

@@ -11,7 +11,6 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     call::pattern::CallPattern,
-    collections::{CollectByInsert, SortErased},
     policy::{
         change::{ChangeError, author},
         document::{Document, File},
@@ -132,9 +131,7 @@ impl Texts {
     }
 
     fn of_list(mut texts: Vec<Arc<Text>>) -> Self {
-        texts.sort_erased_by_key(|it| {
-            Reverse((it.signed.grant().is_none(), it.signed.number(), it.digest, it.id))
-        });
+        texts.sort_by_key(|it| Reverse((it.signed.grant().is_none(), it.signed.number(), it.digest, it.id)));
         texts.dedup_by_key(|it| it.id);
         let mut merged = Self { texts, entries: Entries::default() };
         let document_number = merged.document_number();
@@ -152,7 +149,7 @@ impl Texts {
     /// Keeps the root CA's newest text, and those with an entry that holds. Also keeps the end of a drain for as
     /// long as one of these has the drain.
     fn drop_unneeded(&mut self) {
-        let holding: BTreeSet<_> = self.entries.iter().map(Arc::as_ptr).collect_by_insert();
+        let holding: BTreeSet<_> = self.entries.iter().map(Arc::as_ptr).collect();
         let newest = self.root().map(|it| it.id);
         let is_needed = |text: &Text| {
             Some(text.id) == newest || text.entries().iter().any(|it| holding.contains(&Arc::as_ptr(it)))

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    collections::{CollectByInsert, SortErased, VecMap},
     policy::{
         canary::{Progress, Verdict, Verdicts},
         entry::{Control, Entries, Entry, Plan, ROOT, Value},
@@ -65,7 +64,7 @@ impl Versions {
         now_ms: u64,
     ) -> BTreeMap<String, Self> {
         let with_lines = files.iter().flat_map(|file| file.canaries());
-        let mut services: VecMap<&str, Vec<&Entry>> =
+        let mut services: BTreeMap<&str, Vec<&Entry>> =
             with_lines.map(|(service, _)| (&**service, Vec::new())).collect();
         for (service, entry) in entries.iter().filter_map(|it| Some((it.value.service()?, it))) {
             services.entry(service).or_default().push(entry);
@@ -75,7 +74,7 @@ impl Versions {
             let split = files.first().and_then(|file| file.split(service));
             ((*service).to_owned(), Self::of(&Facts { service, entries, split, lines, verdicts, now_ms }))
         });
-        all.collect_by_insert()
+        all.collect()
     }
 
     fn of(facts: &Facts<'_>) -> Self {
@@ -84,11 +83,10 @@ impl Versions {
             let verdict = it.verdict.as_ref().filter(|verdict| verdict.progress == Progress::Aborted)?;
             Some((&it.plan.canary.version, &verdict.why))
         });
-        versions.recorded_aborts = facts.aborts().map(|(version, _)| version.clone()).collect_by_insert();
+        versions.recorded_aborts = facts.aborts().map(|(version, _)| version.clone()).collect();
         let aborted = facts.aborts().chain(aborted);
-        versions.excluded = aborted
-            .map(|(version, why)| (version.clone(), Exclusion::Aborted(why.clone())))
-            .collect_by_insert();
+        versions.excluded =
+            aborted.map(|(version, why)| (version.clone(), Exclusion::Aborted(why.clone()))).collect();
         let (split, mut later) = (facts.split, BTreeSet::new());
         for rollout in &mut versions.rollouts {
             let Canary { version, rollout: id, .. } = rollout.plan.canary.clone();
@@ -143,7 +141,7 @@ impl Facts<'_> {
                 plans.push((Plan { canary, is_in_file: true, replaces, is_capped: false, control }, ROOT));
             }
         }
-        plans.sort_erased_by_key(|(plan, _)| std::cmp::Reverse(plan.canary.rollout));
+        plans.sort_by_key(|(plan, _)| std::cmp::Reverse(plan.canary.rollout));
         let current = self.current(&plans);
         let all = plans
             .into_iter()

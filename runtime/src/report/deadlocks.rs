@@ -4,10 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    collections::CollectByInsert,
-    report::{Traffic, Waiting},
-};
+use crate::report::{Traffic, Waiting};
 
 /// A cycle of handlers that wait for each other. Each waits for a call that the next handler's service cannot
 /// serve yet.
@@ -43,7 +40,7 @@ const WAITS_MAX: usize = 4096;
 #[must_use]
 pub fn deadlocks<'a>(nodes: impl IntoIterator<Item = &'a Traffic>) -> Vec<Deadlock> {
     let graph = WaitGraph::of(nodes);
-    let mut stuck: BTreeSet<usize> = (0..graph.waits.len()).collect_by_insert();
+    let mut stuck: BTreeSet<usize> = (0..graph.waits.len()).collect();
     loop {
         let blockers = graph.blockers(&stuck);
         let before = stuck.len();

@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
-    collections::SortErased,
     events::Severity,
     report::{About, Warning},
     time::duration::HumanDuration,
@@ -138,7 +137,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         members::rejections,
     ];
     let mut found: Vec<_> = checks.iter().flat_map(|check| check(mesh_reports)).collect();
-    found.sort_erased_by_key(|finding| finding.severity != Severity::Error);
+    found.sort_by_key(|finding| finding.severity != Severity::Error);
     found
 }
 

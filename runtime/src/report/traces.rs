@@ -5,8 +5,6 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::collections::SortErased;
-
 /// Stands for a text that the reader may not see.
 pub(crate) const WITHHELD: &str = "withheld, since the service may refuse some callers; see `--trace-causes`";
 
@@ -177,7 +175,7 @@ impl TraceRow {
             }
         }
         let mut rows: Vec<_> = traces.into_values().filter_map(Self::of).collect();
-        rows.sort_erased_by_key(|row| Reverse(row.call.unix_us));
+        rows.sort_by_key(|row| Reverse(row.call.unix_us));
         rows
     }
 
@@ -185,7 +183,7 @@ impl TraceRow {
     fn of(mut reports: Vec<TraceInfo>) -> Option<Self> {
         // A program can make several calls in one trace. Prefer the caller's report, then a failed call, then
         // the slowest.
-        reports.sort_erased_by_key(|call| {
+        reports.sort_by_key(|call| {
             (!call.is_from_caller(), call.is_ok(), !call.has_failed(), Reverse(call.duration_us))
         });
         let mut nodes: Vec<String> = Vec::new();

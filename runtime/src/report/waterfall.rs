@@ -2,14 +2,11 @@
 
 mod gaps;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    collections::{SortErased, VecMap},
-    report::SpanInfo,
-};
+use crate::report::SpanInfo;
 
 /// Maximum spans shown for a trace, since spans from other nodes are untrusted. Further spans are omitted,
 /// and counted in `left_out`.
@@ -62,7 +59,7 @@ struct PositionedSpan<'a> {
 
 struct Tree<'a> {
     /// The spans by parent. The key is `None` if no node retained the parent.
-    by_parent: VecMap<Option<&'a str>, Vec<&'a SpanInfo>>,
+    by_parent: BTreeMap<Option<&'a str>, Vec<&'a SpanInfo>>,
     positioned: Vec<PositionedSpan<'a>>,
     clocks_differ: bool,
 }
@@ -75,7 +72,7 @@ impl Waterfall {
         let mut known = HashSet::new();
         let shown: Vec<_> = spans.iter().filter(|span| known.insert(&*span.span)).take(SPANS_MAX).collect();
         let known: HashSet<_> = shown.iter().map(|span| &*span.span).collect();
-        let mut tree = Tree { by_parent: VecMap::new(), positioned: Vec::new(), clocks_differ: false };
+        let mut tree = Tree { by_parent: BTreeMap::new(), positioned: Vec::new(), clocks_differ: false };
         for span in shown {
             let parent = span.parent.as_deref().filter(|parent| known.contains(parent));
             tree.by_parent.entry(parent).or_default().push(span);
@@ -83,7 +80,7 @@ impl Waterfall {
         for children in tree.by_parent.values_mut() {
             // Sort by start time, but put a span that has no parent id first. If spans were lost, the tree
             // has several roots, and the root without a parent id is the call that started the trace.
-            children.sort_erased_by_key(|span| (span.parent.is_some(), span.unix_us));
+            children.sort_by_key(|span| (span.parent.is_some(), span.unix_us));
         }
         for root in tree.children(None) {
             tree.position(root, None, 0);

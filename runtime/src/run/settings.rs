@@ -26,7 +26,7 @@ use self::{
     file::{ProgramValue, SettingsFile},
     given::{ExternalValue, with_external_values},
 };
-use crate::{collections::CollectByInsert, run::problem::ProgramError};
+use crate::run::problem::ProgramError;
 
 /// The effective value of a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -158,9 +158,9 @@ impl Settings {
         let is_read = |own: &ProgramValue| tables.iter().any(|table| own.is_in(table));
         let values = |settings: &Self| -> BTreeSet<_> {
             let own = settings.table_values().into_iter().filter(is_read);
-            own.map(|own| (own.key, own.value)).collect_by_insert()
+            own.map(|own| (own.key, own.value)).collect()
         };
-        values(self).symmetric_difference(&values(before)).map(|(key, _)| key.clone()).collect_by_insert()
+        values(self).symmetric_difference(&values(before)).map(|(key, _)| key.clone()).collect()
     }
 }
 

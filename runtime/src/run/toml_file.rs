@@ -7,8 +7,6 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use crate::collections::CollectByInsert;
-
 /// Typographic spaces and quotes from web pages and word processors, which are invalid in TOML.
 const TYPOGRAPHIC: [char; 8] =
     ['\u{a0}', '\u{200b}', '\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{feff}'];
@@ -65,7 +63,7 @@ fn entries(breaks: &[usize], table: DeTable<'_>) -> BTreeMap<String, Entry> {
         let line = line(breaks, &key.span());
         (String::from(key.into_inner()), Entry { line, value: convert(breaks, value.into_inner()) })
     };
-    table.into_iter().map(entry).collect_by_insert()
+    table.into_iter().map(entry).collect()
 }
 
 fn convert(breaks: &[usize], value: DeValue<'_>) -> Value {

@@ -1,6 +1,6 @@
 //! The task groups of a node, by name.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
@@ -8,7 +8,6 @@ use super::{
     group::TaskGroup,
     panics::{PanicLog, Panicked},
 };
-use crate::collections::VecMap;
 
 /// The start of every group's path. The rest is its name.
 const PATH_PREFIX: &str = "node/";
@@ -34,7 +33,7 @@ pub(super) struct Groups {
 
 #[derive(Debug, Default)]
 struct Table {
-    by_name: VecMap<String, TaskGroup>,
+    by_name: BTreeMap<String, TaskGroup>,
     /// The size above which unused groups are removed.
     sweep_above: usize,
 }

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
-    collections::SortErased as _,
     events::{self, EventLog, MeshEvent},
     supervisor::{group::TaskGroup, groups::Groups, panics::PanicLog, streak::FailureStreak},
     task::{ChangeSubscription, Changes},
@@ -323,7 +322,7 @@ impl Tree {
                 actor.last_panic = Some(panicked.last);
             }
         }
-        actors.sort_erased_by(|one, other| one.path.cmp(&other.path));
+        actors.sort_by(|one, other| one.path.cmp(&other.path));
         actors
     }
 }

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::Either;
+use futures_util::future::{Either, join_all};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     task::JoinHandle,
@@ -21,8 +21,6 @@ use tokio::{
 };
 use tokio_util::{context::TokioContext, sync::CancellationToken, task::AbortOnDropHandle};
 use xxhash_rust::xxh3::xxh3_64;
-
-use super::join::join_all;
 
 /// How long a shard may keep running after its node is dropped, so that its sessions can close gracefully.
 const CLOSE_GRACE: Duration = Duration::from_millis(500);

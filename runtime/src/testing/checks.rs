@@ -6,7 +6,6 @@ use qmesh_discovery::{NodeState, Snapshot};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    collections::CollectByInsert,
     handle::Node,
     task,
     telemetry::counters::OneWayCounts,
@@ -68,7 +67,7 @@ impl Mesh {
         let start = Instant::now();
         let agree = || {
             let nodes = self.nodes();
-            let expected: View = nodes.iter().flat_map(own_view).collect_by_insert();
+            let expected: View = nodes.iter().flat_map(own_view).collect();
             nodes.iter().all(|node| view(&node.directory().snapshot()) == expected)
         };
         let has_converged = wait_until(limit, agree).await;
@@ -155,7 +154,7 @@ fn view(snapshot: &Snapshot) -> View {
             let services = record.services.iter().map(|service| service.name.clone()).collect();
             (record.name.clone(), (record.incarnation, services))
         })
-        .collect_by_insert()
+        .collect()
 }
 
 /// One node's entry in a view, according to the node itself.

@@ -2,15 +2,12 @@
 
 use std::{num::NonZeroU64, time::Duration};
 
+use futures_util::future::join_all;
 use qmesh_transport::Link;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 
-use crate::{
-    collections::SortErased,
-    task::join_all,
-    testing::{Mesh, Sickness, checks::CONVERGENCE_TIMEOUT},
-};
+use crate::testing::{Mesh, Sickness, checks::CONVERGENCE_TIMEOUT};
 
 /// A fault, or its repair. Nodes are given by number.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -83,7 +80,7 @@ impl FaultPlan {
             steps.extend(repair.map(|repair| ((at + fault_duration).min(duration), repair)));
         }
         steps.truncate(faults);
-        steps.sort_erased_by_key(|(at, _)| *at);
+        steps.sort_by_key(|(at, _)| *at);
         Self { steps }
     }
 }

@@ -15,7 +15,6 @@ use tokio_util::sync::DropGuard;
 use super::{held::HeldReply, outbox};
 use crate::{
     call::{Failure, Outcome, Reason, output_gate::OutputGate},
-    collections::VecMap,
     durable::{
         commits::{
             burst::Burst,
@@ -76,7 +75,7 @@ pub(in crate::durable) struct Inner {
     /// The timer of the next reminder, and its due time.
     pub(in crate::durable) timer: Option<(u64, Owned)>,
     /// The running deliveries by id. Dropping a guard cancels its delivery.
-    pub(in crate::durable) deliveries: VecMap<String, DropGuard>,
+    pub(in crate::durable) deliveries: BTreeMap<String, DropGuard>,
     /// When their failed attempts were last stored.
     pub(in crate::durable) attempts_stored_at: Option<Instant>,
     /// The ids of all rows, once the activation has read them.
@@ -303,7 +302,7 @@ impl Drop for InFlight {
             }
             Err(failure) => {
                 entity.gate.fail_store(failure.clone());
-                inner.deliveries = VecMap::new();
+                inner.deliveries = BTreeMap::new();
             }
         }
     }

@@ -1,13 +1,12 @@
 //! This node's calls that failed recently, after all retries.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Reason},
-    collections::VecMap,
     contract::Code,
     events,
     report::FailingCalls,
@@ -21,7 +20,7 @@ const INSTANCES_MAX: usize = 64;
 
 /// The recent failures, keyed by the service's name and, if known, the name of the node that was called.
 #[derive(Debug, Default)]
-pub(crate) struct FailedCalls(Mutex<VecMap<(String, Option<String>), Failures>>);
+pub(crate) struct FailedCalls(Mutex<BTreeMap<(String, Option<String>), Failures>>);
 
 #[derive(Debug)]
 struct Failures {

@@ -1,13 +1,12 @@
 //! Incoming peers that a node has refused. Each is reported once, and listed if it keeps trying.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_transport::Address;
 use tokio::time::Instant;
 
 use crate::{
-    collections::VecMap,
     node::diagnostics::{Novelty, is_same_reason},
     report::RefusedInfo,
 };
@@ -21,7 +20,7 @@ const ATTEMPTS_OF_A_NODE: u64 = 3;
 
 /// Recently refused peers, by source address. A TCP peer uses a new port each time, so only its host is used.
 #[derive(Debug, Default)]
-pub(crate) struct RefusedPeers(Mutex<VecMap<Address, RefusedPeer>>);
+pub(crate) struct RefusedPeers(Mutex<BTreeMap<Address, RefusedPeer>>);
 
 /// Returns the part of an address that is stable across redials.
 fn origin(address: &Address) -> Address {

@@ -7,8 +7,6 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::collections::CollectByInsert;
-
 /// Makes `qmesh doctor` report a failing reload until it is dropped. See
 /// [`Reporter::check_reloads`](crate::diagnostics::Reporter::check_reloads).
 #[must_use = "failures are no longer reported when this is dropped"]
@@ -40,10 +38,7 @@ impl Reloads {
     pub(crate) fn failures(&self) -> BTreeMap<String, String> {
         // Release the lock before running the checks, which may read files.
         let checks: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
-        checks
-            .iter()
-            .filter_map(|check| Some((check.what.clone(), (check.last_error)()?)))
-            .collect_by_insert()
+        checks.iter().filter_map(|check| Some((check.what.clone(), (check.last_error)()?))).collect()
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use qmesh_discovery::{NodeRecord, ServiceRecord, Snapshot};
 
-use crate::{call::released::MAILBOX_SERVICE, collections::CollectByInsert, report::STATE_PREFIX};
+use crate::{call::released::MAILBOX_SERVICE, report::STATE_PREFIX};
 
 /// Maximum services to remember. Further ones are ignored.
 const STORE_SERVICES_MAX: usize = 1024;
@@ -63,7 +63,7 @@ impl StoreServers {
     pub(crate) fn absent(&self, snapshot: &Snapshot) -> BTreeMap<String, String> {
         let absent = self.servers.iter().filter(|(service, _)| snapshot.endpoints(service).is_empty());
         let plain = |service: &str| service.strip_prefix(STATE_PREFIX).unwrap_or(service).to_owned();
-        absent.map(|(service, server)| (plain(service), server.node.clone())).collect_by_insert()
+        absent.map(|(service, server)| (plain(service), server.node.clone())).collect()
     }
 
     /// Forgets the absent services that this node has served last. Returns whether there were any.

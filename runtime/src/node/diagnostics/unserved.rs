@@ -8,8 +8,6 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::collections::{CollectByInsert, VecMap};
-
 /// How long a service is listed after a call has found no endpoint.
 const LISTED_FOR: Duration = Duration::from_mins(1);
 /// Maximum services without endpoints to track. The rest are omitted.
@@ -17,7 +15,7 @@ const SERVICES_MAX: usize = 64;
 
 /// The services for which calls have found no endpoint.
 #[derive(Debug, Default)]
-pub(crate) struct UnservedCalls(Mutex<VecMap<String, MissedService>>);
+pub(crate) struct UnservedCalls(Mutex<BTreeMap<String, MissedService>>);
 
 /// A service for which calls have found no endpoint.
 #[derive(Debug)]
@@ -39,7 +37,7 @@ impl UnservedCalls {
         }
         missed.retain(|_, known| now.duration_since(known.last) < LISTED_FOR);
         if missed.len() < SERVICES_MAX {
-            let callers = caller.into_iter().collect_by_insert();
+            let callers = caller.into_iter().collect();
             missed.insert(service.to_owned(), MissedService { last: now, callers });
         }
     }
@@ -49,8 +47,6 @@ impl UnservedCalls {
     pub(crate) fn list(&self) -> BTreeMap<String, Vec<String>> {
         let missed = self.0.lock();
         let recent = missed.iter().filter(|(_, known)| known.last.elapsed() < LISTED_FOR);
-        recent
-            .map(|(service, known)| (service.clone(), known.callers.iter().cloned().collect()))
-            .collect_by_insert()
+        recent.map(|(service, known)| (service.clone(), known.callers.iter().cloned().collect())).collect()
     }
 }

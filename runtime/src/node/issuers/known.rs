@@ -1,12 +1,10 @@
 //! Tracks the members that issue certificates.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
-
-use crate::collections::VecMap;
 
 /// Maximum members with a CA to track. The oldest entry is evicted.
 const KNOWN_MAX: usize = 16;
@@ -22,7 +20,7 @@ pub(crate) struct IssuerInfo {
 /// The members with a CA that a node has contacted, and when.
 #[derive(Debug, Default)]
 pub(crate) struct KnownIssuers {
-    issuers: Mutex<VecMap<NodeId, (Instant, IssuerInfo)>>,
+    issuers: Mutex<BTreeMap<NodeId, (Instant, IssuerInfo)>>,
     /// The time of the last search for an issuer.
     last_search: Mutex<Option<Instant>>,
 }

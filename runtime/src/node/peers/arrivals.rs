@@ -1,9 +1,11 @@
 //! Reports incoming traffic to the failure detector. A peer that sends any bytes is alive, even if its gossip
 //! is late.
 
+use std::collections::BTreeMap;
+
 use tokio::time::{Instant, sleep};
 
-use crate::{collections::VecMap, node::NodeInner};
+use crate::node::NodeInner;
 
 /// How many samples are taken within the failure detector's minimum timeout.
 const SAMPLES_PER_SILENCE: u32 = 4;
@@ -12,7 +14,7 @@ const SAMPLES_PER_SILENCE: u32 = 4;
 pub(crate) async fn report(node: &NodeInner) -> ! {
     let gossip = &node.config().gossip;
     let period = gossip.silence_min.max(gossip.interval) / SAMPLES_PER_SILENCE;
-    let mut counts = VecMap::new();
+    let mut counts = BTreeMap::new();
     loop {
         // Date any traffic at the start of the period, so that sampling never delays failure detection.
         let sampled_at = Instant::now();

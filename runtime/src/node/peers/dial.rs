@@ -14,7 +14,6 @@ use qmesh_transport::{
 };
 
 use crate::{
-    collections::SortErased,
     node::{
         NodeInner,
         peers::{
@@ -113,7 +112,7 @@ impl NodeInner {
         let sockets = self.sockets();
         let streams = sockets.streams().ok_or(None)?;
         let (mut addresses, mut problem) = (Vec::from_iter(&peer.addresses), None);
-        addresses.sort_erased_by_key(|address| PathKind::of(address));
+        addresses.sort_by_key(|address| PathKind::of(address));
         for address in addresses {
             let visit = streams.visit(address, protocol, Some(peer.id)).boxed();
             match self.guarded(Some(peer.id), address, visit).await {

@@ -3,7 +3,7 @@
 //! ran on the same host, the operating system confirms its exit immediately; otherwise gossip confirms it
 //! shortly after the last heartbeat.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_discovery::NodeRecord;
@@ -11,7 +11,6 @@ use qmesh_transport::{NodeId, is_deserted};
 use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{
-    collections::VecMap,
     node::NodeInner,
     task,
     wire::{
@@ -44,7 +43,7 @@ pub(crate) struct LossReports {
 #[derive(Debug)]
 struct ExpiringSet {
     ttl: Duration,
-    entries: Mutex<VecMap<(NodeId, u64), Instant>>,
+    entries: Mutex<BTreeMap<(NodeId, u64), Instant>>,
 }
 
 impl NodeInner {

@@ -8,7 +8,6 @@ use qmesh_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    collections::CollectByInsert,
     node::{NodeInner, Peer},
     wire::{control, link::Link, messages::control::Kind, path_kind::PathKind},
 };
@@ -26,9 +25,9 @@ impl NodeInner {
         let snapshot = self.snapshot();
         let members = || snapshot.nodes().map(|record| record.id).filter(|id| *id != self.id());
         let persistent: BTreeSet<_> = if snapshot.nodes().len() <= FULL_MESH_MAX {
-            members().collect_by_insert()
+            members().collect()
         } else {
-            neighbours(self.id(), members()).into_iter().chain(self.persistent_relays()).collect_by_insert()
+            neighbours(self.id(), members()).into_iter().chain(self.persistent_relays()).collect()
         };
         for id in members() {
             // Create a `Peer` only for persistent peers. Most members of a large mesh need none.

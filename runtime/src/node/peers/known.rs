@@ -7,10 +7,7 @@ use qmesh_transport::{Address, Backoff, NodeId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::{
-    collections::{CollectByInsert, SortErased},
-    time::duration::millis,
-};
+use crate::time::duration::millis;
 
 /// Maximum known peers to store. Peers that left are evicted first. Unresponsive peers keep up to half of the
 /// slots.
@@ -95,7 +92,7 @@ impl KnownPeers {
 
     /// Serializes the peers for [`restore`](Self::restore).
     pub(crate) fn stored(&self) -> String {
-        let peers = self.peers.iter().map(|(id, peer)| (id.to_string(), peer.clone())).collect_by_insert();
+        let peers = self.peers.iter().map(|(id, peer)| (id.to_string(), peer.clone())).collect();
         serde_json::to_string_pretty(&Stored { format: FORMAT, peers })
             .expect("strings and numbers serialize as JSON")
     }
@@ -193,9 +190,9 @@ impl KnownPeers {
         let round = self.round;
         let mut due: Vec<_> = self.peers.iter_mut().collect();
         due.retain(|(_, peer)| peer.missing_since_ms.is_some() && peer.due <= round);
-        due.sort_erased_by_key(|(_, peer)| (peer.has_left, Reverse(peer.missing_since_ms)));
+        due.sort_by_key(|(_, peer)| (peer.has_left, Reverse(peer.missing_since_ms)));
         if let Some(others) = due.get_mut(REDIALS_MAX / 2..) {
-            others.sort_erased_by_key(|(_, peer)| peer.due);
+            others.sort_by_key(|(_, peer)| peer.due);
         }
         let dial = |(id, peer): (&NodeId, &mut KnownPeer)| {
             let backoff = if peer.has_left { LEFT_BACKOFF } else { BACKOFF };

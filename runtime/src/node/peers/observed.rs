@@ -4,15 +4,13 @@
 //! Observed addresses are not published in the nodes' records. Other nodes would dial them without
 //! coordinating through the `punch` module, and such a dial would break hole punching.
 
-use std::net::IpAddr;
-use std::{cmp::Reverse, future::pending, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, future::pending, net::IpAddr, time::Duration};
 
 use qmesh_discovery::NodeRecord;
 use qmesh_transport::Address;
 use tokio::time::sleep;
 
 use crate::{
-    collections::{SortErased, VecMap},
     events::MeshEvent,
     node::{NodeInner, Peer},
     wire::{control, link::Link, messages::control::Kind},
@@ -78,13 +76,13 @@ impl NodeInner {
 
     /// Returns this node's addresses as seen by connected peers, most frequently reported first.
     pub(super) fn observed_addresses(&self) -> Vec<Address> {
-        let mut counts = VecMap::<Address, usize>::new();
+        let mut counts = BTreeMap::<Address, usize>::new();
         let connected = self.peers_by_id().into_iter().filter(|peer| peer.is_connected());
         for address in connected.filter_map(|peer| peer.nat.observed.lock().clone()) {
             *counts.entry(address).or_default() += 1;
         }
         let mut counts = Vec::from_iter(counts);
-        counts.sort_erased_by_key(|(_, count)| Reverse(*count));
+        counts.sort_by_key(|(_, count)| Reverse(*count));
         counts.into_iter().take(OBSERVED_MAX).map(|(address, _)| address).collect()
     }
 

@@ -7,7 +7,6 @@ use qmesh_transport::{Address, Backoff};
 use tokio::time::Instant;
 
 use crate::{
-    collections::{CollectByInsert, SortErased, VecMap},
     node::peers::{attempts::FailedAddress, dial::DialProblem},
     wire::path_kind::PathKind,
 };
@@ -19,7 +18,7 @@ const STABLE_AFTER: Duration = Duration::from_mins(1);
 
 /// The paths to one peer that failed recently.
 #[derive(Debug, Default)]
-pub(crate) struct Paths(VecMap<PathKind, Blocked>);
+pub(crate) struct Paths(BTreeMap<PathKind, Blocked>);
 
 #[derive(Debug)]
 struct Blocked {
@@ -43,7 +42,7 @@ impl Paths {
         let mut ordered = addresses.to_vec();
         ordered.retain(|address| PathKind::of(address) != PathKind::Relay);
         let is_backed_off = |kind| self.0.get(&kind).is_some_and(|blocked| blocked.backoff_until > now);
-        ordered.sort_erased_by_key(|address| {
+        ordered.sort_by_key(|address| {
             let kind = PathKind::of(address);
             (is_backed_off(kind), kind)
         });
@@ -110,14 +109,14 @@ impl Paths {
         let is_due = |address: &&&Address| due(PathKind::of(address)) <= at;
         let mut addresses: Vec<_> =
             cheaper.iter().filter(is_due).map(|address| Address::clone(address)).collect();
-        addresses.sort_erased_by_key(PathKind::of);
+        addresses.sort_by_key(PathKind::of);
         Some(Attempt { at, addresses })
     }
 
     /// Returns why each path cheaper than `current` is not in use, keyed by path name.
     pub(crate) fn blocked_cheaper_paths(&self, current: PathKind) -> BTreeMap<String, String> {
         let cheaper = self.0.iter().filter(|(kind, _)| **kind < current);
-        cheaper.map(|(kind, blocked)| (kind.name().to_owned(), blocked.why.clone())).collect_by_insert()
+        cheaper.map(|(kind, blocked)| (kind.name().to_owned(), blocked.why.clone())).collect()
     }
 }
 

@@ -9,7 +9,6 @@ use qmesh_transport::Address;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{
-    collections::SortErased,
     node::{
         NodeInner,
         peers::{alone, dial::DialProblem, known::MissingPeer},
@@ -61,7 +60,7 @@ async fn redial(node: &Arc<NodeInner>, MissingPeer { id, mut addresses }: Missin
     }
     // Skip the addresses that a current member has taken over.
     addresses.retain(|address| !snapshot.nodes().any(|record| record.addresses.contains(address)));
-    addresses.sort_erased_by_key(PathKind::of);
+    addresses.sort_by_key(PathKind::of);
     let dialler = Arc::clone(node);
     let dialling =
         async move { dialler.dial_unless(addresses, Some(id), None, NodeInner::is_redundant).await };

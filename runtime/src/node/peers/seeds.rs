@@ -1,7 +1,11 @@
 //! The loop that contacts the seeds for as long as the node runs. The first contact finds the mesh, and later
 //! contacts merge a partitioned mesh.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
@@ -10,7 +14,6 @@ use qmesh_transport::{Address, NodeId};
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    collections::VecMap,
     events::{self, MeshEvent},
     node::{
         NodeInner,
@@ -46,7 +49,7 @@ const JOIN_HINT: &str = "if this host is new to that mesh, run `qmesh ca invite 
 
 pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> Result<(), String> {
     // The node at each address. This node's own addresses map to its own id.
-    let mut known: VecMap<Address, NodeId> = VecMap::new();
+    let mut known: BTreeMap<Address, NodeId> = BTreeMap::new();
     let mut rounds_alone = 0;
     // Nodes that start together must not all dial the first addresses of a long list.
     let offset = usize::from(u16::from_be_bytes([node.id().as_bytes()[0], node.id().as_bytes()[1]]));
@@ -145,7 +148,7 @@ fn name_of(source: &SeedSource) -> String {
 
 /// The unresponsive seeds, with reasons. Each reason is reported once.
 #[derive(Debug, Default)]
-pub(crate) struct UnresponsiveSeeds(Mutex<VecMap<String, SeedFailure>>);
+pub(crate) struct UnresponsiveSeeds(Mutex<BTreeMap<String, SeedFailure>>);
 
 #[derive(Debug)]
 struct SeedFailure {
@@ -251,7 +254,7 @@ enum Contact {
 /// Contacts the addresses in order. A dead address delays the next by at most [`STAGGER`].
 async fn contact_all(
     node: &Arc<NodeInner>,
-    known: &VecMap<Address, NodeId>,
+    known: &BTreeMap<Address, NodeId>,
     addresses: Vec<Address>,
 ) -> Vec<SeedResult> {
     let (mut contacting, mut results) = (FuturesUnordered::new(), Vec::new());
@@ -292,7 +295,7 @@ fn greet(node: &NodeInner, id: NodeId) {
 /// Contacts the node at `address`.
 async fn contact(
     node: &Arc<NodeInner>,
-    known: &VecMap<Address, NodeId>,
+    known: &BTreeMap<Address, NodeId>,
     address: &Address,
 ) -> Result<Contact, DialFailure> {
     if node.addresses().contains(address) {

@@ -3,15 +3,12 @@
 use std::sync::Arc;
 
 use super::state::Edit;
-use crate::{
-    collections::CollectByInsert,
-    policy::{
-        canary::Progress,
-        change::{ChangeError, RolloutAction},
-        entry::{Control, Plan},
-        model::{Canary, Policy, ServicePolicy, Share},
-        versions::{RolloutState, Versions},
-    },
+use crate::policy::{
+    canary::Progress,
+    change::{ChangeError, RolloutAction},
+    entry::{Control, Plan},
+    model::{Canary, Policy, ServicePolicy, Share},
+    versions::{RolloutState, Versions},
 };
 
 impl Edit<'_> {
@@ -21,8 +18,7 @@ impl Edit<'_> {
             canary: it.canary.clone(),
             ..ServicePolicy::default()
         };
-        let services =
-            policy.services.iter().map(|(name, it)| (name.clone(), only_canary(it))).collect_by_insert();
+        let services = policy.services.iter().map(|(name, it)| (name.clone(), only_canary(it))).collect();
         if *policy != (Policy { source: policy.source.clone(), services, ..Policy::default() }) {
             return refuse("only canaries can be started: apply the other rules".to_owned());
         }

@@ -4,17 +4,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    collections::CollectByInsert,
-    policy::{
-        canary::{Progress, Verdicts},
-        change::{ChangeError, ChangeRequest},
-        entry::{Control, Entries, Entry, Plan, ROLLOUTS_MAX, Value},
-        in_force::InForce,
-        model::Canary,
-        signed::Texts,
-        versions::Exclusion,
-    },
+use crate::policy::{
+    canary::{Progress, Verdicts},
+    change::{ChangeError, ChangeRequest},
+    entry::{Control, Entries, Entry, Plan, ROLLOUTS_MAX, Value},
+    in_force::InForce,
+    model::Canary,
+    signed::Texts,
+    versions::Exclusion,
 };
 
 /// What runs in the mesh, as the connected node sees it.
@@ -160,16 +157,11 @@ impl<'a> Edit<'a> {
     }
 
     fn other_versions(&self, service: &str, version: &str) -> BTreeSet<String> {
-        self.running_versions(service).into_iter().filter(|it| it != version).collect_by_insert()
+        self.running_versions(service).into_iter().filter(|it| it != version).collect()
     }
 
     pub(super) fn running_versions(&self, service: &str) -> BTreeSet<String> {
-        self.mesh
-            .instances
-            .iter()
-            .filter(|it| it.service == service)
-            .map(|it| it.version.clone())
-            .collect_by_insert()
+        self.mesh.instances.iter().filter(|it| it.service == service).map(|it| it.version.clone()).collect()
     }
 
     /// Whether it is certain that no other version of the service runs.
@@ -198,7 +190,7 @@ impl<'a> Edit<'a> {
     pub(super) fn check_versions_remain(&self) -> Result<(), ChangeError> {
         let after = self.after();
         for service in after.versions.keys() {
-            let in_use: BTreeSet<_> = self.usable(&self.before, service).collect_by_insert();
+            let in_use: BTreeSet<_> = self.usable(&self.before, service).collect();
             let is_out = |it: &str| after.exclusion(service, it).is_some() || after.is_capped(service, it);
             let is_withdrawn = |it: &str| after.exclusion(service, it) == Some(&Exclusion::Withdrawn);
             let loses_all = if in_use.is_empty() {

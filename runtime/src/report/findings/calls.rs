@@ -1,16 +1,13 @@
 //! Findings from the callers' point of view, regardless of cause: failing calls and ejected instances.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, MeshReports, count, duration_ms, list, warning};
-use crate::{
-    collections::{CollectByInsert, VecMap},
-    report::{Ejection, FailingCalls},
-};
+use crate::report::{Ejection, FailingCalls};
 
 /// Finds services whose calls fail. Returns one finding for each service, with all of its callers.
 pub(super) fn failing(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut services: VecMap<&str, Vec<(&str, &FailingCalls)>> = VecMap::new();
+    let mut services: BTreeMap<&str, Vec<(&str, &FailingCalls)>> = BTreeMap::new();
     for (caller, about) in &mesh_reports.by_node {
         for calls in &about.failing {
             services.entry(&calls.service).or_default().push((caller, calls));
@@ -20,7 +17,7 @@ pub(super) fn failing(mesh_reports: &MeshReports) -> Vec<Finding> {
         let (_, last) = by_caller.iter().min_by_key(|(_, calls)| calls.last_ms)?;
         let failed =
             count(by_caller.iter().map(|(_, calls)| calls.failed).fold(0, u64::saturating_add), "call");
-        let callers = list(by_caller.iter().map(|(caller, _)| *caller).collect_by_insert::<BTreeSet<_>>());
+        let callers = list(by_caller.iter().map(|(caller, _)| *caller).collect::<BTreeSet<_>>());
         let at = last.node.as_ref().map(|node| format!(" at {node}")).unwrap_or_default();
         let (ago, reason) = (duration_ms(last.last_ms), &last.reason);
         let what = format!(
@@ -34,7 +31,7 @@ pub(super) fn failing(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Finds ejected instances. Returns one finding for each instance, with all callers that have ejected it.
 pub(super) fn ejected(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut instances: VecMap<String, Vec<(&str, &Ejection)>> = VecMap::new();
+    let mut instances: BTreeMap<String, Vec<(&str, &Ejection)>> = BTreeMap::new();
     for (caller, about) in &mesh_reports.by_node {
         for ejection in about.ejections.iter().filter(|ejection| !mesh_reports.is_draining(&ejection.node)) {
             let instance = format!("{} on {}", ejection.service, ejection.node);
@@ -44,7 +41,7 @@ pub(super) fn ejected(mesh_reports: &MeshReports) -> Vec<Finding> {
     let finding = |(instance, by_caller): (String, Vec<(&str, &Ejection)>)| {
         let (_, Ejection { node, reason, since_ms, .. }) =
             by_caller.iter().max_by_key(|(_, one)| one.since_ms)?;
-        let callers = list(by_caller.iter().map(|(caller, _)| *caller).collect_by_insert::<BTreeSet<_>>());
+        let callers = list(by_caller.iter().map(|(caller, _)| *caller).collect::<BTreeSet<_>>());
         let what = format!("{instance} was ejected by {callers} {} ago: {reason}", duration_ms(*since_ms));
         let advice = format!(
             "other instances take its calls until it answers probes again: check the log and the rules of {node}, \

@@ -1,18 +1,15 @@
 //! Findings about expiring certificates, and whether the mesh can issue new ones.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{Finding, MeshReports, duration_ms, list, warning};
-use crate::{
-    collections::VecMap,
-    report::expiry::{AUTHORITY, CERTIFICATE, ISSUER, Thresholds, UNRENEWED},
-};
+use crate::report::expiry::{AUTHORITY, CERTIFICATE, ISSUER, Thresholds, UNRENEWED};
 
 pub(super) const DAY: u64 = 24 * 60 * 60;
 
 pub(super) fn certificates(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut authorities = VecMap::new();
+    let mut authorities = BTreeMap::new();
     for (node, about) in &mesh_reports.by_node {
         let now = about.unix_ms / 1000;
         let subject = format!("the certificate of {node}");

@@ -1,12 +1,9 @@
 //! Findings about members: dead, rejected or unknown nodes, clock skew, and version differences.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, MeshReports, duration_ms, warning};
-use crate::{
-    collections::{CollectByInsert, VecMap},
-    report::{About, NodeInfo, RefusedInfo},
-};
+use crate::report::{About, NodeInfo, RefusedInfo};
 
 /// Minimum clock skew that is reported.
 const SKEW_MS_MIN: u64 = 1000;
@@ -33,8 +30,8 @@ pub(super) fn silent(mesh_reports: &MeshReports) -> Vec<Finding> {
 /// Finds dead nodes that are not listed as live by any node.
 pub(super) fn gone(mesh_reports: &MeshReports) -> Vec<Finding> {
     // `knows` lists the live nodes in each node's directory.
-    let live: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect_by_insert();
-    let mut dead: VecMap<&str, &NodeInfo> = VecMap::new();
+    let live: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect();
+    let mut dead: BTreeMap<&str, &NodeInfo> = BTreeMap::new();
     for about in mesh_reports.by_node.values().filter(|about| about.reason_shut_out().is_none()) {
         for node in about.gone.iter().filter(|node| !live.contains(&node.name)) {
             let known = dead.entry(&node.name).or_insert(node);
@@ -91,7 +88,7 @@ pub(super) fn shut_out(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Finds nodes that are rejected repeatedly, each with all nodes that reject it.
 pub(super) fn refused(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut grouped: VecMap<&str, (BTreeSet<&str>, &RefusedInfo)> = VecMap::new();
+    let mut grouped: BTreeMap<&str, (BTreeSet<&str>, &RefusedInfo)> = BTreeMap::new();
     for (node, about) in &mesh_reports.by_node {
         for refused in &about.refused {
             grouped.entry(&refused.address).or_insert_with(|| (BTreeSet::new(), refused)).0.insert(node);
@@ -136,7 +133,7 @@ pub(super) fn clocks(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Finds nodes that are missing from some directories.
 pub(super) fn directories(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let known: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect_by_insert();
+    let known: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect();
     let mut found = Vec::new();
     for name in known {
         let unaware: Vec<_> =
@@ -153,7 +150,7 @@ pub(super) fn directories(mesh_reports: &MeshReports) -> Vec<Finding> {
 }
 
 pub(super) fn duplicate_names(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut ids: VecMap<&str, BTreeSet<&str>> = VecMap::new();
+    let mut ids: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for about in mesh_reports.by_node.values() {
         ids.entry(&about.node).or_default().insert(&about.id);
     }
@@ -168,7 +165,7 @@ pub(super) fn duplicate_names(mesh_reports: &MeshReports) -> Vec<Finding> {
 /// Finds nodes of different series, such as 0.1 and 0.2, or with different protocols. A rolling upgrade within a series
 /// is no fault.
 pub(super) fn versions(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut grouped: VecMap<String, Vec<&str>> = VecMap::new();
+    let mut grouped: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (node, about) in &mesh_reports.by_node {
         let series = Vec::from_iter(about.version.split('.').take(2)).join(".");
         let version_label = format!("{series} ({})", about.protocols.join(", "));

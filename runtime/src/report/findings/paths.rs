@@ -1,9 +1,9 @@
 //! Findings about the network: nodes and seeds that cannot be reached, and blocked paths.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, MeshReports, list, warning};
-use crate::{collections::VecMap, report::UnreachableInfo};
+use crate::report::UnreachableInfo;
 
 /// Maximum addresses listed in a finding.
 const DIALLED_MAX: usize = 4;
@@ -16,7 +16,7 @@ const NO_PATH: &str = "nothing comes back: check that the node runs, that UDP or
 pub(super) fn unresponsive(mesh_reports: &MeshReports) -> Vec<Finding> {
     // For each unresponsive node, the nodes that pinged it. Nodes that are excluded from the mesh ("shut
     // out") have a finding of their own.
-    let mut targets: VecMap<&str, Vec<&str>> = VecMap::new();
+    let mut targets: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (node, about) in mesh_reports.by_node.iter().filter(|(_, about)| about.reason_shut_out().is_none()) {
         for peer in &about.unresponsive {
             if about.unreachable.iter().all(|dial_failure| dial_failure.peer.as_ref() != Some(peer)) {
@@ -45,7 +45,7 @@ fn is_restarting(mesh_reports: &MeshReports, target: &UnreachableInfo) -> bool {
 /// Finds unreachable nodes and seeds, each with all nodes that dialled it.
 pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut targets: VecMap<String, (BTreeSet<&str>, &UnreachableInfo)> = VecMap::new();
+    let mut targets: BTreeMap<String, (BTreeSet<&str>, &UnreachableInfo)> = BTreeMap::new();
     for (node, about) in &mesh_reports.by_node {
         if about.reason_shut_out().is_some() {
             continue;

@@ -1,11 +1,10 @@
 //! Findings about the traffic policy: nodes that disagree, conflicts, injected faults, canaries that need
 //! attention, and services without an instance in use.
 
+use std::collections::BTreeMap;
+
 use super::{Finding, MeshReports, list, warning};
-use crate::{
-    collections::VecMap,
-    report::policy::{CanaryState, NodePolicy},
-};
+use crate::report::policy::{CanaryState, NodePolicy};
 
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let policies = || mesh_reports.by_node.values().map(|about| &about.policy);
@@ -34,7 +33,7 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
             "`qmesh policy status` shows when they expire",
         ));
     }
-    let canaries: VecMap<_, _> = policies().flat_map(|policy| &policy.canaries).collect();
+    let canaries: BTreeMap<_, _> = policies().flat_map(|policy| &policy.canaries).collect();
     found.extend(canaries.into_iter().map(|(service, (state, what))| match state {
         CanaryState::Aborted => {
             warning("canary", service, what, format!("stop its instances, and remove it from your policy file if it is there; or try it again with `qmesh canary readmit {service} VERSION`"))
@@ -59,7 +58,7 @@ fn of_mesh<'a>(
             format!("the split of {service} names no version that runs, so other versions get its calls");
         warning("split", service, what, "correct the split: `qmesh services` shows the versions")
     });
-    let unused: VecMap<_, _> = policies.flat_map(|policy| &policy.unused).collect();
+    let unused: BTreeMap<_, _> = policies.flat_map(|policy| &policy.unused).collect();
     let unused = unused.into_iter().map(|(service, why)| {
         let advice =
             "start an instance, or see `qmesh policy status` for what to undrain, promote or readmit";

@@ -1,13 +1,14 @@
 //! Findings about revoked certificates: nodes whose own certificate was revoked, and nodes that still accept
 //! revoked certificates.
 
+use std::collections::BTreeMap;
+
 use super::{Finding, MeshReports, warning};
-use crate::collections::VecMap;
 
 /// Finds nodes whose certificates were revoked, and nodes with missing or outdated revocation lists.
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
-    let mut newest: VecMap<&str, u64> = VecMap::new();
+    let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
     for (authority, number) in mesh_reports.by_node.values().flat_map(|about| &about.revocations) {
         let known = newest.entry(authority).or_default();
         *known = (*known).max(*number);

@@ -1,12 +1,9 @@
 //! Findings about services: restart loops, hangs, full queues, unsaved entities, schemas and missing endpoints.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, MeshReports, duration_ms, list, warning};
-use crate::{
-    collections::{CollectByInsert, VecMap},
-    report::{About, HungHandler, RestartLoop, ServiceLoad, UnsavedEntities, names},
-};
+use crate::report::{About, HungHandler, RestartLoop, ServiceLoad, UnsavedEntities, names};
 
 /// Percentage of its capacity at which a queue is reported as nearly full.
 const QUEUE_FULL: u64 = 80;
@@ -105,7 +102,7 @@ pub(super) fn unsaved(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Finds imported services whose instances have different schemas.
 pub(super) fn schemas(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut instances: VecMap<&str, Vec<&About>> = VecMap::new();
+    let mut instances: BTreeMap<&str, Vec<&About>> = BTreeMap::new();
     for about in mesh_reports.by_node.values().filter(|about| !mesh_reports.is_draining(&about.node)) {
         for service in about.schemas.keys() {
             instances.entry(service).or_default().push(about);
@@ -126,14 +123,14 @@ pub(super) fn schemas(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Finds services that are called, but that no node serves.
 pub(super) fn unserved(mesh_reports: &MeshReports) -> Vec<Finding> {
-    let mut callers: VecMap<&str, Vec<String>> = VecMap::new();
+    let mut callers: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (node, about) in &mesh_reports.by_node {
         for service in &about.unserved {
             callers.entry(service).or_default().extend(callers_on(node, service, about));
         }
     }
     let served = mesh_reports.by_node.values().flat_map(|about| &about.queues);
-    let served: BTreeSet<_> = served.map(|queue| queue.service.as_str()).collect_by_insert();
+    let served: BTreeSet<_> = served.map(|queue| queue.service.as_str()).collect();
     let finding = |(service, callers): (&str, Vec<String>)| {
         let calls = if callers.len() == 1 { "calls" } else { "call" };
         let what = format!("{} {calls} {service}, which no node serves", callers.join(", "));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Finding, MeshReports, warning};
-use crate::{collections::CollectByInsert, events::Severity};
+use crate::events::Severity;
 
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -44,7 +44,7 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         }
     }
     let asynchronous = mesh_reports.by_node.values().flat_map(|about| &about.asynchronous_stores);
-    for service in asynchronous.collect_by_insert::<BTreeSet<_>>() {
+    for service in asynchronous.collect::<BTreeSet<_>>() {
         let what = format!(
             "no standby of the database of {service} is synchronous, so a failover can lose confirmed writes"
         );

@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, time::Duration};
 
 use super::{BacklogRow, BusyKey, CallRow, History, Incident, MarkKind, key_phrase};
-use crate::{collections::SortErased, report::findings::count, time::duration::HumanDuration};
+use crate::{report::findings::count, time::duration::HumanDuration};
 
 /// A backlog is an incident if it has this many items, and the oldest has waited for [`BACKLOG_MS_MIN`].
 const BACKLOG_DEPTH_MIN: u64 = 10;
@@ -28,7 +28,7 @@ pub(super) fn find(history: &History) -> Vec<Incident> {
         incident.to_unix_ms = incident.to_unix_ms.min(history.to_unix_ms);
     }
     // Within one step, causes stay ahead of their effects.
-    found.sort_erased_by_key(|incident| Reverse(incident.to_unix_ms.div_ceil(history.step_ms)));
+    found.sort_by_key(|incident| Reverse(incident.to_unix_ms.div_ceil(history.step_ms)));
     found
 }
 

@@ -6,10 +6,7 @@ use super::{
     BacklogPoint, BacklogRow, BusyKey, CallCounts, CallPoint, CallRow, History, HistoryQuery, Mark,
     NodeHistory, NodeMark, Side, incidents,
 };
-use crate::{
-    collections::{SortErased, VecMap},
-    telemetry::names::OTHER,
-};
+use crate::telemetry::names::OTHER;
 
 /// Maximum keys in a history.
 const KEYS_MAX: usize = 20;
@@ -59,8 +56,8 @@ impl History {
     }
 }
 
-fn by_name(parts: &[NodeHistory]) -> VecMap<&str, Sides> {
-    let mut all: VecMap<&str, Sides> = VecMap::new();
+fn by_name(parts: &[NodeHistory]) -> BTreeMap<&str, Sides> {
+    let mut all: BTreeMap<&str, Sides> = BTreeMap::new();
     for series in parts.iter().flat_map(|part| &part.calls) {
         let name = if series.method.is_empty() { &series.service } else { &series.method };
         let sides = all.entry(name).or_default();
@@ -72,7 +69,7 @@ fn by_name(parts: &[NodeHistory]) -> VecMap<&str, Sides> {
 
 /// A caller counts a failed call by name as `_OTHER` until it knows that the method exists. This takes from those
 /// calls what only the instances have counted under a method's name.
-fn discount_served(methods: &mut VecMap<&str, Sides>) {
+fn discount_served(methods: &mut BTreeMap<&str, Sides>) {
     let (mut called, mut combined) = (Vec::new(), Vec::new());
     for (_, sides) in methods.iter().filter(|(name, _)| **name != OTHER) {
         sides.called.iter().for_each(|counts| counts.add_to(&mut called));
@@ -127,7 +124,7 @@ fn row(query: &HistoryQuery, name: &str, steps: &[CallCounts]) -> CallRow {
 }
 
 fn backlogs(query: &HistoryQuery, parts: &[NodeHistory]) -> Vec<BacklogRow> {
-    let mut queues: VecMap<(&str, &str), VecMap<u64, BacklogPoint>> = VecMap::new();
+    let mut queues: BTreeMap<(&str, &str), BTreeMap<u64, BacklogPoint>> = BTreeMap::new();
     for series in parts.iter().flat_map(|part| &part.backlogs) {
         let points = queues.entry((&series.service, &series.queue)).or_default();
         for step in &series.steps {
@@ -137,7 +134,7 @@ fn backlogs(query: &HistoryQuery, parts: &[NodeHistory]) -> Vec<BacklogRow> {
             point.oldest_ms = point.oldest_ms.max(step.oldest_ms);
         }
     }
-    let row = |((service, queue), points): ((&str, &str), VecMap<u64, BacklogPoint>)| BacklogRow {
+    let row = |((service, queue), points): ((&str, &str), BTreeMap<u64, BacklogPoint>)| BacklogRow {
         service: service.to_owned(),
         queue: queue.to_owned(),
         points: points.into_values().collect(),
@@ -146,7 +143,7 @@ fn backlogs(query: &HistoryQuery, parts: &[NodeHistory]) -> Vec<BacklogRow> {
 }
 
 fn keys(parts: &[NodeHistory]) -> Vec<BusyKey> {
-    let mut sums: VecMap<(&str, Option<&str>), BusyKey> = VecMap::new();
+    let mut sums: BTreeMap<(&str, Option<&str>), BusyKey> = BTreeMap::new();
     for key in parts.iter().flat_map(|part| &part.keys) {
         let sum = sums
             .entry((&key.service, key.key.as_deref()))
@@ -157,14 +154,14 @@ fn keys(parts: &[NodeHistory]) -> Vec<BusyKey> {
         sum.hot_to_unix_ms = sum.hot_to_unix_ms.max(key.hot_to_unix_ms);
     }
     let mut keys: Vec<_> = sums.into_values().collect();
-    keys.sort_erased_by_key(|key| Reverse((key.hot_to_unix_ms.is_some(), key.calls)));
+    keys.sort_by_key(|key| Reverse((key.hot_to_unix_ms.is_some(), key.calls)));
     keys.truncate(KEYS_MAX);
     keys
 }
 
 /// Keeps the earliest report of each mark.
 fn marks(parts: &[NodeHistory]) -> Vec<Mark> {
-    let mut earliest: VecMap<(u64, u8), &Mark> = VecMap::new();
+    let mut earliest: BTreeMap<(u64, u8), &Mark> = BTreeMap::new();
     for NodeMark { id, mark } in parts.iter().flat_map(|part| &part.marks) {
         let known = earliest.entry((*id, mark.kind as u8)).or_insert(mark);
         if mark.unix_ms < known.unix_ms {
@@ -172,6 +169,6 @@ fn marks(parts: &[NodeHistory]) -> Vec<Mark> {
         }
     }
     let mut marks: Vec<_> = earliest.into_values().cloned().collect();
-    marks.sort_erased_by_key(|mark| (mark.unix_ms, mark.kind as u8));
+    marks.sort_by_key(|mark| (mark.unix_ms, mark.kind as u8));
     marks
 }

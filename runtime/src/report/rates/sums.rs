@@ -2,14 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    collections::{CollectByInsert, VecMap},
-    report::{
-        Flow, Latency, NodeInfo, Traffic, deadlocks,
-        rates::rows::{
-            CallerRow, Calls, EdgeRow, EndpointRow, FlowRow, MeshRates, MethodRow, NodeRow, PairRow,
-            ServiceRow,
-        },
+use crate::report::{
+    Flow, Latency, NodeInfo, Traffic, deadlocks,
+    rates::rows::{
+        CallerRow, Calls, EdgeRow, EndpointRow, FlowRow, MeshRates, MethodRow, NodeRow, PairRow, ServiceRow,
     },
 };
 
@@ -83,11 +79,11 @@ pub(super) fn rates(
 }
 
 fn services(measured: &[NodeMeasurement<'_>]) -> Vec<ServiceRow> {
-    let mut rows: VecMap<&str, ServiceRow> = VecMap::new();
-    let mut services: VecMap<&str, BothSides> = VecMap::new();
-    let mut methods: VecMap<(&str, &str), BothSides> = VecMap::new();
+    let mut rows: BTreeMap<&str, ServiceRow> = BTreeMap::new();
+    let mut services: BTreeMap<&str, BothSides> = BTreeMap::new();
+    let mut methods: BTreeMap<(&str, &str), BothSides> = BTreeMap::new();
     let mut callers: BTreeMap<(&str, &str, &str), Sum> = BTreeMap::new();
-    let mut ejections: VecMap<(&str, &str), Vec<String>> = VecMap::new();
+    let mut ejections: BTreeMap<(&str, &str), Vec<String>> = BTreeMap::new();
     for NodeMeasurement { node, newest, .. } in measured {
         for ejection in &newest.ejections {
             ejections.entry((&ejection.service, &ejection.node)).or_default().push((*node).to_owned());
@@ -137,14 +133,10 @@ fn nodes(
     measured: &[NodeMeasurement<'_>],
     silent: &BTreeMap<String, String>,
 ) -> Vec<NodeRow> {
-    let known: VecMap<_, _> = known.iter().map(|node| (&*node.name, node)).collect();
-    let measured: VecMap<_, _> = measured.iter().map(|node| (node.node, node)).collect();
-    let names: BTreeSet<_> = known
-        .keys()
-        .chain(measured.keys())
-        .copied()
-        .chain(silent.keys().map(String::as_str))
-        .collect_by_insert();
+    let known: BTreeMap<_, _> = known.iter().map(|node| (&*node.name, node)).collect();
+    let measured: BTreeMap<_, _> = measured.iter().map(|node| (node.node, node)).collect();
+    let names: BTreeSet<_> =
+        known.keys().chain(measured.keys()).copied().chain(silent.keys().map(String::as_str)).collect();
     let row = |name: &str| NodeRow {
         node: name.to_owned(),
         state: known.get(name).map(|node| node.state.clone()).unwrap_or_default(),

@@ -2,8 +2,6 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use crate::collections::SortErased;
-
 /// Formats calls per second for display.
 ///
 /// ```
@@ -28,7 +26,7 @@ pub struct HumanShare(pub f64);
 #[must_use]
 pub fn failures(failed: &BTreeMap<String, f64>) -> String {
     let mut failed: Vec<_> = failed.iter().filter(|(_, rate)| **rate > 0.0).collect();
-    failed.sort_erased_by(|one, other| other.1.total_cmp(one.1));
+    failed.sort_by(|one, other| other.1.total_cmp(one.1));
     let text =
         |(status, rate): (&String, &f64)| format!("{} {}/s", status.replace('_', " "), HumanRate(*rate));
     failed.into_iter().map(text).collect::<Vec<_>>().join(", ")

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use crate::{
     call::Failure,
-    collections::VecMap,
     report::{
         Flow, NodeInfo, Traffic,
         rates::{
@@ -31,7 +30,7 @@ const MISSED_MAX: u32 = 3;
 /// queries.
 #[derive(Debug, Default)]
 pub struct Window {
-    nodes: VecMap<String, Samples>,
+    nodes: BTreeMap<String, Samples>,
 }
 
 /// The responses of all nodes to one query.

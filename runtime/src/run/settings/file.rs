@@ -8,7 +8,6 @@ use std::{
 
 use super::setting::{Origin, Setting, read_variable, variable};
 use crate::{
-    collections::SortErased,
     files,
     run::{
         parse::names::{self, Match},
@@ -79,7 +78,7 @@ impl SettingsFile {
             })?;
         let mut file = Self { path: path.to_owned(), settings: BTreeMap::new(), tables: BTreeMap::new() };
         let mut entries: Vec<_> = entries.into_iter().collect();
-        entries.sort_erased_by_key(|(_, entry)| entry.line);
+        entries.sort_by_key(|(_, entry)| entry.line);
         for (key, entry) in entries {
             file.add(key, entry)?;
         }

@@ -1,12 +1,12 @@
 //! Detects when other instances may have declared this instance dead and taken over its keys. A *review*
 //! compares the directory and the sessions with their previous state.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-use crate::{collections::VecMap, service::keys::KeyHost, wire::link::SessionId};
+use crate::{service::keys::KeyHost, wire::link::SessionId};
 
 /// Maximum unresponsive nodes that an instance tracks. The oldest is evicted.
 const UNRESPONSIVE_MAX: usize = 1024;
@@ -28,7 +28,7 @@ pub(super) enum Staleness {
 
 /// The state of the other nodes as of the last review.
 #[derive(Debug, Default)]
-pub(super) struct Absences(VecMap<NodeId, KnownNode>);
+pub(super) struct Absences(BTreeMap<NodeId, KnownNode>);
 
 #[derive(Clone, Copy, Debug)]
 struct KnownNode {

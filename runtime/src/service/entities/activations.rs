@@ -14,7 +14,6 @@ use qmesh_transport::NodeId;
 
 use crate::{
     call::Cancel,
-    collections::CollectByInsert,
     service::{
         entities::{entity::Activity, history::History},
         inbox::busy::BusyInboxes,
@@ -137,7 +136,7 @@ impl Activations {
     ) -> Takeovers {
         let active =
             foreign_keys.into_iter().filter_map(|key| self.last_epoch(&key, now).map(|last| (key, last)));
-        let active = active.collect_by_insert();
+        let active = active.collect();
         self.history().takeovers(requester, &active, now, is_requesters_key)
     }
 

@@ -25,7 +25,6 @@ use crate::{
         key::{CallKey, KeyHold, SINGLETON_KEY},
         waiter::{EntityWork, Waiter},
     },
-    collections::CollectByInsert,
     events::{self, MeshEvent},
     service::{
         Batch, Envelope,
@@ -478,7 +477,7 @@ impl EntityManager {
     /// Stops the entities whose keys other instances now own. If the key of such an entity has since returned
     /// to this instance, the entity stays active.
     fn stop_foreign_entities(&mut self) {
-        let foreign_keys: BTreeSet<_> = self.parts.core.keys().foreign_keys().into_iter().collect_by_insert();
+        let foreign_keys: BTreeSet<_> = self.parts.core.keys().foreign_keys().into_iter().collect();
         for key in std::mem::take(&mut self.leaving).difference(&foreign_keys) {
             if let Some(entity) = self.entities.get_mut(key) {
                 entity.is_leaving = false;

@@ -3,14 +3,15 @@
 //! A call is not accepted if the caller has a parameter that the service lacks: the caller may depend on that
 //! parameter, and another instance may support it.
 
+use std::collections::BTreeMap;
+
 use crate::{
     call::{Method, Parameter},
     codec::{BadArguments, Codec},
-    collections::VecMap,
 };
 
 /// The methods whose parameters differ on a channel, by their index in the service's contract.
-pub(crate) type ArgumentOrders = VecMap<usize, ArgumentOrder>;
+pub(crate) type ArgumentOrders = BTreeMap<usize, ArgumentOrder>;
 
 /// The positions of a method's arguments in the calls on one channel.
 #[derive(Debug, PartialEq, Eq)]

@@ -29,7 +29,6 @@ use crate::{
         Cancel,
         key::{Candidate, Owners},
     },
-    collections::VecMap,
     wire::link::SessionId,
 };
 
@@ -64,7 +63,7 @@ pub(super) struct KeyTable {
     /// The set of instances that this table currently knows.
     view: View,
     /// The instances that hold no foreign keys, and the session in which each reported that.
-    clear: VecMap<NodeId, SessionId>,
+    clear: BTreeMap<NodeId, SessionId>,
 }
 
 /// A fingerprint of the instances that may own keys, and a count of the changes to that fingerprint.
@@ -140,7 +139,7 @@ impl Instances {
 impl KeyTable {
     pub(super) fn new(instances: Instances) -> Self {
         let view = View { hash: instances.owners.view(), changes: 0 };
-        Self { instances, held: BTreeMap::new(), foreign_keys: 0, view, clear: VecMap::new() }
+        Self { instances, held: BTreeMap::new(), foreign_keys: 0, view, clear: BTreeMap::new() }
     }
 
     /// Updates the table from the current directory. `is_node_running` returns whether an instance's node is
@@ -175,7 +174,7 @@ impl KeyTable {
     /// instance's keys while this instance accepts no calls.
     pub(super) fn forget(&mut self) {
         self.view.changes += 1;
-        self.clear = VecMap::new();
+        self.clear = BTreeMap::new();
     }
 
     /// Marks a held key as unclaimed, because another instance may have taken it without a request.

@@ -4,6 +4,7 @@
 
 use std::{
     borrow::Cow,
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -16,7 +17,6 @@ use tokio::time::{Duration, Instant};
 
 use crate::{
     call::{Caller, Cancel, Failure, Reason},
-    collections::VecMap,
     report::findings::count,
 };
 
@@ -103,7 +103,7 @@ impl Drain {
     /// The open streams by method and caller, in human-readable form: `1 stream of shop.Orders/sales called
     /// by gateway`.
     pub(crate) fn streams(&self) -> Vec<String> {
-        let mut counts = VecMap::new();
+        let mut counts = BTreeMap::new();
         for (_, ServedStream { service, method, caller }) in &*self.streams.lock() {
             *counts.entry(format!("{service}/{method} called by {}", caller.name())).or_insert(0_usize) += 1;
         }

@@ -3,14 +3,13 @@
 //! Handlers, layers and telemetry refer to methods by `'static` references, so a table is never freed. Equal
 //! descriptions share one table, and the total size of all tables is limited.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 
 use super::RawServerError;
 use crate::{
     call::{Method, Parameter, submethod::is_submethod},
-    collections::VecMap,
     description::MethodDescription,
     service::incoming::negotiate::METHODS_MAX,
 };
@@ -23,7 +22,7 @@ const SUBMETHODS_MAX: usize = 8192;
 
 /// The tables that this process has created, by their signatures and flags. Tables are immutable, so sharing
 /// them does not let nodes affect each other.
-static TABLES: Mutex<VecMap<String, &'static [Method]>> = Mutex::new(VecMap::new());
+static TABLES: Mutex<BTreeMap<String, &'static [Method]>> = Mutex::new(BTreeMap::new());
 
 /// The parts of a signature.
 struct Signature<'a> {

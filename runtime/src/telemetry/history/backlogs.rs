@@ -4,7 +4,6 @@ use std::{cmp::Reverse, collections::VecDeque, time::Duration};
 
 use super::{NAME_BYTES_MAX, Reading, growth, saturated, truncated};
 use crate::{
-    collections::SortErased,
     report::history::{BacklogSeries, BacklogStep},
     time::duration::millis,
 };
@@ -47,7 +46,7 @@ pub(super) struct Peak {
 
 /// Keeps the backlogs of a source that are worth a history.
 pub(super) fn deepest(mut backlogs: Vec<Backlog>) -> Vec<Backlog> {
-    backlogs.sort_erased_by_key(|backlog| Reverse(backlog.depth));
+    backlogs.sort_by_key(|backlog| Reverse(backlog.depth));
     backlogs.truncate(PER_SOURCE_MAX);
     backlogs
 }

@@ -1,6 +1,6 @@
 //! The problems that only show over time. Each must last, so that a short burst or a rolling restart is no finding.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{
     History, State,
@@ -8,7 +8,6 @@ use super::{
     keys::KeyRecord,
 };
 use crate::{
-    collections::VecMap,
     report::{Finding, history::key_phrase},
     telemetry::names::OTHER,
     time::duration::HumanDuration,
@@ -84,7 +83,7 @@ impl State {
 
     fn crash_loops(&self, now_ms: u64) -> Vec<Finding> {
         // The number of deaths of each node, and the age of the last.
-        let mut nodes: VecMap<&str, (u64, u64)> = VecMap::new();
+        let mut nodes: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         for death in self.marks.crashes() {
             let ago_ms = now_ms.saturating_sub(death.at_ms);
             if ago_ms < CRASH_WINDOW_MS {
@@ -106,7 +105,7 @@ impl State {
     }
 
     fn failing_services(&self, node: &str, is_internal: &dyn Fn(&str) -> bool) -> Vec<Finding> {
-        let (mut services, first) = (VecMap::<String, Handled>::new(), self.first_recent_slot());
+        let (mut services, first) = (BTreeMap::<String, Handled>::new(), self.first_recent_slot());
         self.series.visit_served(first, self.slot, &mut |service, point| {
             let handled = services.entry(service.to_owned()).or_default();
             handled.calls += u64::from(point.calls);
@@ -137,7 +136,7 @@ impl State {
         let ServiceFacts { is_internal, shows_keys, .. } = services;
         let recent = self.first_recent_slot()..=self.slot;
         let hot: Vec<&KeyRecord> = recent.flat_map(|slot| self.keys.hot_in(slot)).collect();
-        let mut hottest: VecMap<&str, &KeyRecord> = VecMap::new();
+        let mut hottest: BTreeMap<&str, &KeyRecord> = BTreeMap::new();
         for &record in &hot {
             let slots = hot.iter().filter(|other| other.key == record.key && other.service == record.service);
             if slots.count() >= LASTING_SLOTS as usize && !is_internal(&record.service) {

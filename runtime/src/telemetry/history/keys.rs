@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 
 use super::{NAME_BYTES_MAX, Reading, sampler::Sampler, truncated};
 use crate::{
-    collections::SortErased,
     report::history::{BusyKey, SLOT_MS},
     time::duration::millis,
 };
@@ -128,7 +127,7 @@ impl BusyKeys {
     pub(super) fn collect(&mut self, slot: u32) {
         for sketch in std::mem::take(&mut self.sketches) {
             let mut counters = std::mem::take(&mut *sketch.counters.lock());
-            counters.sort_erased_by_key(|counter| Reverse((counter.is_hot(), counter.calls)));
+            counters.sort_by_key(|counter| Reverse((counter.is_hot(), counter.calls)));
             for counter in counters.into_iter().take(COLLECTED_MAX) {
                 self.add(&sketch.service, counter, slot);
             }

@@ -1,14 +1,13 @@
 //! The deaths, restarts and rollouts that a node has seen. They are kept apart from its events, which other events
 //! displace.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use qmesh_discovery::{Change, NodeRecord, NodeState};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{NAME_BYTES_MAX, Reading, truncated};
 use crate::{
-    collections::VecMap,
     events::{self, EventLog, MeshEvent},
     report::{
         findings::list,
@@ -29,7 +28,7 @@ pub(super) struct Marks {
     /// Oldest first.
     marks: VecDeque<Seen>,
     /// For each service, the incarnation and version of the instance that started last. Names and versions are hashed.
-    versions: VecMap<u64, (u64, u64)>,
+    versions: BTreeMap<u64, (u64, u64)>,
     /// The sequence number of the last event that was read.
     last_event: u64,
 }

@@ -1,13 +1,15 @@
 //! The calls of each method, slot by slot, as the caller or as the service sees them.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{NAME_BYTES_MAX, Reading, growth, sampler::Sampler, saturated, truncated};
 use crate::{
-    collections::VecMap,
     report::{
         Latency,
         history::{CallCounts, CallSeries, Side},
@@ -26,7 +28,7 @@ const FULLY_SAMPLED_SENDS: u64 = 4;
 /// All series of a node.
 #[derive(Default)]
 pub(super) struct SeriesTable {
-    series: VecMap<SeriesName, Arc<Series>>,
+    series: BTreeMap<SeriesName, Arc<Series>>,
     /// Whether the last slot had calls.
     was_active: bool,
 }

@@ -13,7 +13,6 @@ use super::{
     store::LogStore,
 };
 use crate::{
-    collections::SortErased as _,
     report::{LogFilter, LogPage, SpanInfo},
     telemetry::{recorder::MayRead, tracer::Tracer},
 };
@@ -111,7 +110,7 @@ impl NodeLog {
             page.has_withheld |= !is_readable;
             is_readable && text.as_deref().is_none_or(|text| record.mentions(text))
         });
-        found.sort_erased_by_key(|record| Reverse(record.seq));
+        found.sort_by_key(|record| Reverse(record.seq));
         let mut bytes = 0;
         for record in found.iter().take(filter.max as usize) {
             bytes += record.bytes();

@@ -6,7 +6,6 @@ use opentelemetry::{KeyValue, Value, trace::TraceId};
 
 use super::audience::Audience;
 use crate::{
-    collections::CollectByInsert as _,
     report::{LogFilter, LogLevel, LogRecord, SpanInfo},
     telemetry::{
         names,
@@ -85,7 +84,7 @@ impl Record {
             method: self.origin.method.map(str::to_owned),
             trace: self.trace.map(|trace| trace.to_string()),
             message: self.message.to_string(),
-            fields: fields.collect_by_insert(),
+            fields: fields.collect(),
         }
     }
 }

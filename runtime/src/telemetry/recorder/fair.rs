@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use opentelemetry::KeyValue;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{collections::SortErased, telemetry::names};
+use crate::telemetry::names;
 
 /// The entries that displace each other first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,14 +71,14 @@ pub(crate) fn excess(entries: Vec<Entry>, budget: usize) -> Vec<Entry> {
         ranked.push((0, entry));
     }
     // First, an entry's rank is the number of newer entries of its class.
-    ranked.sort_erased_by_key(|(_, entry)| (entry.class, Reverse(entry.arrival)));
+    ranked.sort_by_key(|(_, entry)| (entry.class, Reverse(entry.arrival)));
     for index in 1..ranked.len() {
         if ranked[index].1.class == ranked[index - 1].1.class {
             ranked[index].0 = ranked[index - 1].0 + 1;
         }
     }
     // Then it is the share that its group needs to keep the entries before it.
-    ranked.sort_erased_by_key(|(rank, entry)| (entry.class.group, *rank, Reverse(entry.arrival)));
+    ranked.sort_by_key(|(rank, entry)| (entry.class.group, *rank, Reverse(entry.arrival)));
     let (mut group, mut share) = (None, 0);
     for (rank, entry) in &mut ranked {
         if group.replace(entry.class.group) != Some(entry.class.group) {
@@ -87,7 +87,7 @@ pub(crate) fn excess(entries: Vec<Entry>, budget: usize) -> Vec<Entry> {
         *rank = share;
         share += entry.bytes;
     }
-    ranked.sort_erased_by_key(|(share, entry)| (*share, Reverse(entry.arrival)));
+    ranked.sort_by_key(|(share, entry)| (*share, Reverse(entry.arrival)));
     let (mut bytes, mut evicted) = (0, Vec::new());
     for (_, entry) in ranked {
         bytes += entry.bytes;

@@ -13,7 +13,6 @@ use opentelemetry::{
 use serde_json::Value as Json;
 
 use crate::{
-    collections::CollectByInsert,
     report::{SpanInfo, TraceInfo},
     telemetry::{
         moment::Moment,
@@ -125,9 +124,8 @@ impl RetainedSpan {
 
     pub(crate) fn info(&self, trace: TraceId, node: &str) -> SpanInfo {
         let attributes = self.attributes.iter();
-        let attributes: BTreeMap<_, _> = attributes
-            .map(|attribute| (attribute.key.to_string(), json(&attribute.value)))
-            .collect_by_insert();
+        let attributes: BTreeMap<_, _> =
+            attributes.map(|attribute| (attribute.key.to_string(), json(&attribute.value))).collect();
         SpanInfo {
             trace: trace.to_string(),
             span: self.id.to_string(),

@@ -1,17 +1,17 @@
 //! Stores a node's recent traces, and retains *notable* ones for longer. Sans-I/O, with no clock.
 
-use std::collections::{HashMap, VecDeque};
+use std::{
+    cmp::Reverse,
+    collections::{HashMap, VecDeque},
+};
 
 use opentelemetry::trace::TraceId;
 
-use crate::{
-    collections::SortErased,
-    telemetry::{
-        names,
-        recorder::{
-            fair::{self, Class, Entry},
-            kept::RetainedSpan,
-        },
+use crate::telemetry::{
+    names,
+    recorder::{
+        fair::{self, Class, Entry},
+        kept::RetainedSpan,
     },
 };
 
@@ -103,7 +103,7 @@ impl TraceStore {
     /// All retained traces, newest first.
     pub(crate) fn traces(&self) -> Vec<(&TraceId, &RetainedTrace)> {
         let mut traces: Vec<_> = self.traces.iter().collect();
-        traces.sort_erased_by(|(_, one), (_, other)| other.arrival.cmp(&one.arrival));
+        traces.sort_by_key(|(_, trace)| Reverse(trace.arrival));
         traces
     }
 

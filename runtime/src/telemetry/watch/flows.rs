@@ -13,7 +13,6 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    collections::{CollectByInsert, SortErased},
     report::{BUCKETS, Flow, Latency},
     telemetry::{names::Status, watch::micros},
 };
@@ -94,7 +93,7 @@ impl Flows {
             Flow { from, node, service, method, ..counts.read() }
         });
         let mut flows: Vec<_> = named.chain(table.overflow.iter().map(|overflow| overflow.read())).collect();
-        flows.sort_erased_by(|one, other| {
+        flows.sort_by(|one, other| {
             (&one.service, &one.method, &one.from, &one.node).cmp(&(
                 &other.service,
                 &other.method,
@@ -115,12 +114,8 @@ impl Flows {
 
 impl FlowCounts {
     fn read(&self) -> Flow {
-        let failed = self
-            .failed
-            .lock()
-            .iter()
-            .map(|(status, count)| ((*status).to_owned(), *count))
-            .collect_by_insert();
+        let failed =
+            self.failed.lock().iter().map(|(status, count)| ((*status).to_owned(), *count)).collect();
         let latency = (0..).zip(&self.latency).map(|(bucket, count)| (bucket, count.load(Relaxed)));
         Flow {
             calls: self.calls.load(Relaxed),

@@ -7,13 +7,10 @@ use std::{
 };
 
 use super::unreadable::{DeserializeError, ErrorKind, Location};
-use crate::{
-    collections::{CollectByInsert, VecMap},
-    run::{
-        parse::names::{self, Match},
-        settings::setting::{Origin, read_variable, variable},
-        toml_file::{Entry, Value},
-    },
+use crate::run::{
+    parse::names::{self, Match},
+    settings::setting::{Origin, read_variable, variable},
+    toml_file::{Entry, Value},
 };
 
 /// A settings key and its value.
@@ -115,7 +112,7 @@ impl<'a> KeyValue<'a> {
         &self,
         fields: &'static [&'static str],
     ) -> Result<Vec<(&'static str, Self)>, DeserializeError> {
-        let mut in_file = VecMap::new();
+        let mut in_file = BTreeMap::new();
         for (key, entry) in self.entries().into_iter().flatten() {
             match names::find(key, fields.iter().copied()) {
                 Match::Same(field) => drop(in_file.insert(field, entry)),
@@ -151,6 +148,6 @@ impl<'a> KeyValue<'a> {
             candidates.max_by_key(|(prefix, _)| prefix.len()).map(|(_, field)| *field)
         };
         let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-        names.filter(|name| read_variable(name).is_some()).filter_map(field_of_variable).collect_by_insert()
+        names.filter(|name| read_variable(name).is_some()).filter_map(field_of_variable).collect()
     }
 }

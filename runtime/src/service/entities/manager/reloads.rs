@@ -4,14 +4,13 @@
 //! instances to query. Entities run no calls until those instances have replied: they wait at a *gate*, which
 //! is open only while its lease is valid (see `gate.rs`).
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use super::EntityManager;
 use crate::{
-    collections::VecMap,
     events::MeshEvent,
     service::entities::{
         Event,
@@ -32,7 +31,7 @@ pub(super) struct Reloads {
     /// When the manager reviews next. Regular reviews ensure that the lease expires only after a process
     /// pause.
     next_at: Option<Instant>,
-    pending: VecMap<NodeId, PendingQuery>,
+    pending: BTreeMap<NodeId, PendingQuery>,
     /// The number of queries so far, used to assign sequence numbers.
     queries_sent: u64,
 }
