@@ -11,6 +11,9 @@ use qmesh_transport::{Address, files};
 
 use super::SeedError;
 
+/// The size limit for a file of addresses, which each round of seeds reads again.
+const FILE_BYTES_MAX: usize = 64 << 10;
+
 /// Reads `<data>/seeds` and `<data>/nodes/*/address` on a blocking thread.
 pub(super) async fn read(data: PathBuf) -> Result<Vec<Address>, SeedError> {
     let path = data.clone();
@@ -81,7 +84,7 @@ fn owner_of(_file: &fs::Metadata) -> Option<u32> {
 /// Reads the addresses in one file. A file that is missing or belongs to another user has none, while one that is too
 /// large or not text is an error.
 fn read_address_file(path: &Path) -> io::Result<Vec<Address>> {
-    match files::read_text(path, files::BYTES_MAX) {
+    match files::read_text(path, FILE_BYTES_MAX) {
         Ok(text) => Ok(addresses_in(&text).collect()),
         Err(error) if matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::InvalidData) => Err(error),
         Err(error) => {

@@ -18,7 +18,7 @@ pub trait Meter: fmt::Debug + Send + Sync + 'static {
 
     /// Called when a charge for unread items changes from `from` to `to` bytes. A stream may have several
     /// charges, each of which starts and ends at 0. An upload stays charged until its handler has read it,
-    /// also on another node, unless that node is too old to report this. By default, items are not charged.
+    /// also on another node. By default, items are not charged.
     ///
     /// # Errors
     /// The charge stays unchanged, and the stream is aborted with this failure. Shrinking must not fail.

@@ -141,6 +141,9 @@ async fn wait_for_end_from_host(node: &Arc<NodeInner>, watched: &Watched, record
             Some(RunState::Replaced) => return EndReason::Replaced,
             Some(RunState::NotServed) if known_run.is_some() => return EndReason::Withdrawn,
             Some(RunState::NotServed) => return EndReason::NotThere,
+            Some(RunState::Unknown) => {
+                return EndReason::Failed("a later release has reported its end".to_owned());
+            }
             None => sleep(RETRY_BACKOFF.delay(0, node.random().next())).await,
         }
     }
@@ -160,6 +163,10 @@ async fn query_run_state(
     let answer = questions::ask_with_timeout(node, record, Query::Life(request)).await;
     match answer.map(|answer| answer.decode()) {
         Ok(Answer::Life(state)) => Some(state),
-        Ok(_) | Err(_) => None,
+        Ok(other) => {
+            tracing::debug!(target: "qmesh::runtime", node = %record.name, ?other, "a monitor got no state, and asks again");
+            None
+        }
+        Err(_no_answer) => None,
     }
 }

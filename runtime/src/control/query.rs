@@ -283,6 +283,9 @@ pub(crate) enum RunState {
     Replaced,
     /// The node does not serve the service, or has no such entity.
     NotServed,
+    /// An end that only a later release knows.
+    #[serde(other)]
+    Unknown,
 }
 
 /// Maximum duration of a long poll. After it, the node responds without new data, and the client polls again.

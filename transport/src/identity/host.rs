@@ -55,7 +55,7 @@ impl Host {
         let mut host =
             Self { dir: dir.to_owned(), mesh, authority: None, only_node: None, programs: Vec::new() };
         let nodes = host.owners(Role::Node);
-        let listed = files::read(&dir.join(PROGRAMS_FILE))?.unwrap_or_default();
+        let listed = files::read_damaged_as_empty(&dir.join(PROGRAMS_FILE))?.unwrap_or_default();
         let mut listed = listed.lines().map(str::to_owned);
         host.only_node = listed.next().filter(|name| nodes.contains(name));
         if host.only_node.is_some() {

@@ -178,11 +178,11 @@ impl Issuer {
     pub fn admit(&self, request: &JoinRequest) -> Result<Certified, AdmitError> {
         let path = self.path(request.invitation);
         // Check before locking: an unauthenticated request must not create files or take locks.
-        if files::read(&path)?.is_none() {
+        if files::read_damaged_as_empty(&path)?.is_none() {
             return Err(AdmitError::Unknown);
         }
         let _lock = files::lock(&self.invitations)?;
-        let contents = files::read(&path)?.unwrap_or_default();
+        let contents = files::read_damaged_as_empty(&path)?.unwrap_or_default();
         let mut lines = contents.lines();
         let line = lines.next().unwrap_or_default();
         let (token, list_number) = line.split_once(' ').unwrap_or((line, "0"));

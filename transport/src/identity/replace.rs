@@ -161,7 +161,7 @@ impl Authority {
             predecessor_of(root) == Some(self.trusted().id)
                 && self.successor().is_none_or(|trusted| authority_id(trusted) == authority_id(root))
         };
-        let key_file = files::read(&dir.join(PENDING_KEY_FILE))?;
+        let key_file = files::read_damaged_as_empty(&dir.join(PENDING_KEY_FILE))?;
         Ok(key_file.filter(|key_file| pem::certificates(key_file).first().is_some_and(is_successor)))
     }
 

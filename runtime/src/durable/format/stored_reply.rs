@@ -1,8 +1,7 @@
 //! The stored form of a reply: the digest of its request, its status, and its body as on the wire. Pure.
 //!
 //! The checksum is the first field of the Protobuf message with which the body starts: a failure, or the response
-//! metadata. Nodes of commit a7e3c939 skip that field, and do not write it. The scope, if there is one, is the
-//! second field. Nodes of commit cc31c7e8 skip that.
+//! metadata. A reply that 0.1.2 has stored lacks it. The scope, if there is one, is the second field.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
