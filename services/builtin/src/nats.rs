@@ -129,7 +129,7 @@ impl NatsListener {
             calls: Shares::of(node.limiter(Limit::NatsCalls)),
             calls_per_client: node.limiter(Limit::NatsClientCalls),
         });
-        Ok(Port { address, _accepting: AbortOnDropHandle::new(node.spawn(serve(listener, shared))) })
+        Ok(spawn_port(listener, shared))
     }
 }
 
@@ -153,6 +153,13 @@ impl Shared {
         }
         Ok(())
     }
+}
+
+/// Not part of `listen`, because each program that awaits an `async fn` compiles the futures that it spawns.
+fn spawn_port(listener: TcpListener, shared: Arc<Shared>) -> Port {
+    let address = shared.address;
+    let node = shared.node.clone();
+    Port { address, _accepting: AbortOnDropHandle::new(node.spawn(serve(listener, shared))) }
 }
 
 async fn serve(listener: TcpListener, shared: Arc<Shared>) {

@@ -68,7 +68,11 @@ impl QightListener {
     /// # Errors
     /// The address cannot be bound, or [`Limit::QightCommands`] is above 100.
     pub fn listen(self, node: impl Into<NodeRef>, address: SocketAddr) -> io::Result<Port> {
-        let node = node.into();
+        self.open(node.into(), address)
+    }
+
+    /// Has no type parameters, so that the relay is compiled in this crate.
+    fn open(self, node: NodeRef, address: SocketAddr) -> io::Result<Port> {
         if node.limiter(Limit::QightCommands).max() > STREAMS_MAX {
             let why = format!("set the limit {} to at most {STREAMS_MAX}", Limit::QightCommands);
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));

@@ -199,7 +199,7 @@ impl Gateway {
             publisher: Publisher::new(node.clone()),
         };
         let shared = self.into_shared(node).map_err(invalid)?;
-        let ports = Box::pin(Ports::open(addresses, &shared, frontend)).await?;
+        let ports = Ports::open(addresses, &shared, frontend).await?;
         metrics::export(&shared);
         shared.catalog.wait_until_loaded().await;
         Ok(ports)

@@ -39,6 +39,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use prost_reflect::ServiceDescriptor;
 use qmesh::{
     Codec, Server,
@@ -184,7 +185,7 @@ impl Import {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn server(self, name: &str) -> Result<Server<RawContract, ImportedService>, ImportError> {
-        let (link, schema) = Box::pin(self.discover()).await?;
+        let (link, schema) = self.discover().await?;
         match &schema.services[..] {
             [_] => self.server_of(&link, name, &schema, 0),
             _ => Err(ImportError::SeveralServices(
@@ -204,14 +205,19 @@ impl Import {
     pub async fn servers(
         self,
     ) -> Result<BTreeMap<String, Server<RawContract, ImportedService>>, ImportError> {
-        let (link, schema) = Box::pin(self.discover()).await?;
+        let (link, schema) = self.discover().await?;
         let names = schema.services.iter().map(|service| service.first.full_name()).enumerate();
         names
             .map(|(index, name)| Ok((name.to_owned(), self.server_of(&link, name, &schema, index)?)))
             .collect()
     }
 
-    async fn discover(&self) -> Result<(Arc<Link>, Arc<Schema>), ImportError> {
+    /// Not an `async fn`, because each program that awaits one would compile the gRPC client again.
+    fn discover(&self) -> BoxFuture<'_, Result<(Arc<Link>, Arc<Schema>), ImportError>> {
+        Box::pin(self.connect_and_describe())
+    }
+
+    async fn connect_and_describe(&self) -> Result<(Arc<Link>, Arc<Schema>), ImportError> {
         let tls = match (self.target.has_tls(), &self.authorities) {
             (true, authorities) => {
                 Some(WebConnector::new(authorities.as_deref(), "h2").map_err(ImportError::Authorities)?)

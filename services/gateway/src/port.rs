@@ -4,7 +4,10 @@ mod address;
 
 use std::{future::pending, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt as _, StreamExt as _, future::join_all};
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::{BoxFuture, join_all},
+};
 use qmesh::{
     limit::{Limiter, Slots},
     outside::DrainHold,
@@ -97,7 +100,16 @@ impl Port {
 }
 
 impl Ports {
-    pub(crate) async fn open(
+    /// Not an `async fn`, because each program that awaits one would compile all protocols again.
+    pub(crate) fn open(
+        addresses: Vec<PortAddress>,
+        shared: &Arc<Shared>,
+        frontend: Frontend,
+    ) -> BoxFuture<'_, io::Result<Self>> {
+        Box::pin(Self::bind_and_serve(addresses, shared, frontend))
+    }
+
+    async fn bind_and_serve(
         mut addresses: Vec<PortAddress>,
         shared: &Arc<Shared>,
         frontend: Frontend,

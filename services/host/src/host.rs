@@ -32,12 +32,18 @@ impl Host {
     ///
     /// # Errors
     /// The runtime cannot poll the socket.
-    pub fn start(
-        node: impl Into<NodeRef>,
+    pub fn start(node: impl Into<NodeRef>, port: Port, topics: Topics) -> io::Result<Self> {
+        Self::accept_workers(node.into(), port, topics)
+    }
+
+    /// Has no type parameters, so that the sessions are compiled in this crate.
+    fn accept_workers(
+        node: NodeRef,
         Port { endpoint, listener, lock }: Port,
         topics: Topics,
     ) -> io::Result<Self> {
-        let (shared, last_worker) = (Arc::new(Shared::new(node.into(), topics)), Arc::<Mutex<_>>::default());
+        let shared = Arc::new(Shared::new(node, topics));
+        let last_worker = Arc::<Mutex<_>>::default();
         let services = Arc::downgrade(&shared.services);
         shared
             .node

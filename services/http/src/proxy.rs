@@ -152,8 +152,14 @@ impl Proxy {
             let why = "it has no TLS and acts as its node, so it needs a loopback address; other hosts can use a gateway";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
-        let listener = TcpListener::bind(address).await?;
-        let (address, proxy, drain) = (listener.local_addr()?, self.clone(), self.node.hold_drain());
+        self.spawn_port(TcpListener::bind(address).await?)
+    }
+
+    /// Not part of `listen`, because each program that awaits an `async fn` compiles the futures that it spawns.
+    fn spawn_port(&self, listener: TcpListener) -> io::Result<SocketAddr> {
+        let address = listener.local_addr()?;
+        let proxy = self.clone();
+        let drain = self.node.hold_drain();
         self.node.spawn(async move {
             let _descriptors = Descriptors::expect(&proxy.node, EXPECTED_CONNECTIONS);
             let connections = accept::tcp(listener).map(|(stream, _remote)| proxy.serve_tcp(stream));

@@ -29,7 +29,7 @@
 //! - `watch`, `map`, `presence`, [`relay`], `document`, `replicas`: the Rust API
 //! - [`front`]: the services for external clients
 //! - `inspect`: the views for operators
-//! - `service`: adds all services to a node
+//! - `shared_store`, `service`: add all services to a node
 
 mod access;
 mod authorizer;
@@ -53,6 +53,7 @@ pub mod relay;
 mod replica;
 mod replicas;
 mod service;
+mod shared_store;
 mod watch;
 
 #[cfg(feature = "documents")]

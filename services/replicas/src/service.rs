@@ -17,6 +17,7 @@ use crate::{
     inspect::{self, Stores},
     limits,
     owner::{self, Settings},
+    shared_store::SharedStore,
 };
 
 /// Default limit of the estimated memory of the open maps, presence and documents that one instance owns.
@@ -106,6 +107,13 @@ impl<S: Store + Clone> ReplicaService<S> {
 
     /// Adds the services to a node.
     pub fn serve(self, node: NodeBuilder) -> NodeBuilder {
+        let Self { store, settings, authorizer, has_rights } = self;
+        ReplicaService { store: SharedStore::new(store), settings, authorizer, has_rights }.add_to(node)
+    }
+}
+
+impl ReplicaService<SharedStore> {
+    fn add_to(self, node: NodeBuilder) -> NodeBuilder {
         let Self { store, mut settings, authorizer, has_rights } = self;
         settings.access.needs_grant = authorizer.is_some();
         // The console has no certificate, and the stored rows would show it the names that it may not read.

@@ -110,7 +110,11 @@ impl Exposure {
     /// connections have its [`drain_timeout`](qmesh::Config::drain_timeout) to finish. The node does not
     /// start if the address is neither TCP nor Unix.
     pub fn server(self, name: impl Into<String>) -> Server<TunnelContract, impl Tunnel> {
-        let name = name.into();
+        self.server_named(name.into())
+    }
+
+    /// Has no type parameters, so that the handlers are compiled in this crate.
+    fn server_named(self, name: String) -> Server<TunnelContract, Exposer> {
         let backend = Arc::new(Backend {
             tunnel: name.clone(),
             slots: OnceLock::new(),

@@ -147,7 +147,16 @@ impl Forwarding {
         address: &Address,
         takeover: Option<Arc<dyn Takeover>>,
     ) -> io::Result<Forwarder> {
-        let listener = Listener::bind(address).await?;
+        self.serve(node, Listener::bind(address).await?, takeover)
+    }
+
+    /// Not part of `listen_with`, because each program that awaits an `async fn` compiles the futures that it spawns.
+    fn serve(
+        self,
+        node: &Node,
+        listener: Listener,
+        takeover: Option<Arc<dyn Takeover>>,
+    ) -> io::Result<Forwarder> {
         let address = listener.address()?;
         let limiter = NodeRef::from(node).limiter(Limit::TcpConnections);
         let max = self.connections_max.unwrap_or_else(|| limiter.max());

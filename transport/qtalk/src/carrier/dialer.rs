@@ -2,6 +2,7 @@
 
 use std::{fmt, io};
 
+use futures_util::future::BoxFuture;
 use qmesh_transport::outside::WebConnector;
 use tokio::{net::TcpStream, process::Command};
 
@@ -53,7 +54,12 @@ impl Dialer {
     /// # Cancel safety
     /// Cancelling closes the connection.
     pub async fn dial(&self, address: &Address) -> io::Result<Session> {
-        with_handshake_timeout(self.dial_without_timeout(address)).await
+        self.dial_boxed(address).await
+    }
+
+    /// Each program that awaits an `async fn` compiles it again, here with the driver of each carrier.
+    fn dial_boxed<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Session>> {
+        Box::pin(with_handshake_timeout(self.dial_without_timeout(address)))
     }
 
     /// Spawns a child, and opens a session over its standard input and output. The child is killed when the
