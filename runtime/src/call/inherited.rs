@@ -15,6 +15,7 @@ use std::{
     cell::Cell,
     fmt,
     hash::{BuildHasher as _, RandomState},
+    mem::DropGuard,
     sync::{
         LazyLock,
         atomic::{AtomicU32, Ordering::Relaxed},
@@ -367,20 +368,13 @@ impl Inherited {
     /// Runs one poll of the handler.
     #[inline]
     pub(crate) fn enter<T>(&mut self, poll: impl FnOnce() -> T) -> T {
-        /// Restores the thread-local, even if the poll panics.
-        struct RestoreGuard<'a>(&'a mut HandlerState, Option<HandlerState>);
-
-        impl Drop for RestoreGuard<'_> {
-            #[inline]
-            fn drop(&mut self) {
-                if let Some(current) = CURRENT.replace(self.1) {
-                    *self.0 = current;
-                }
-            }
-        }
-
         let before = CURRENT.replace(Some(self.current));
-        let _restore = RestoreGuard(&mut self.current, before);
+        // Restores the thread-local, even if the poll panics.
+        let _restore = DropGuard::new(before, |before| {
+            if let Some(current) = CURRENT.replace(before) {
+                self.current = current;
+            }
+        });
         match &self.observer {
             None => poll(),
             Some(observer) => poll_observed(&**observer, poll),

@@ -3,9 +3,12 @@
 //! The span is only created if a subscriber enables it. Its level is `ERROR`, so it applies to log lines of
 //! every level, regardless of the subscriber's level filter.
 
-use std::sync::{
-    Arc, OnceLock,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    mem::DropGuard,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use tracing::{
@@ -131,20 +134,14 @@ fn is_ractor_span(span: &Span) -> bool {
 
 /// Runs `work` outside of ractor's span, if that is the current one.
 fn outside_ractor_span<T>(work: impl FnOnce() -> T) -> T {
-    /// Enters the span again on drop, even if `work` panics.
-    struct ReenterGuard(Span);
-
-    impl Drop for ReenterGuard {
-        fn drop(&mut self) {
-            self.0.with_subscriber(|(span, subscriber)| subscriber.enter(span));
-        }
-    }
-
     let current = Span::current();
     if !is_ractor_span(&current) {
         return work();
     }
     current.with_subscriber(|(span, subscriber)| subscriber.exit(span));
-    let _reenter = ReenterGuard(current);
+    // Enters the span again, even if `work` panics.
+    let _reenter = DropGuard::new(current, |current| {
+        current.with_subscriber(|(span, subscriber)| subscriber.enter(span));
+    });
     work()
 }

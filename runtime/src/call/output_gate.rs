@@ -6,6 +6,7 @@
 use std::{
     cell::{Cell, RefCell},
     future::poll_fn,
+    mem::DropGuard,
     pin::pin,
     sync::Arc,
     task::{Context, Poll, Waker},
@@ -36,9 +37,6 @@ struct Progress {
     failed: Option<Failure>,
     wakers: Vec<Waker>,
 }
-
-/// Restores the thread-local, even if the poll panics.
-struct RestoreGuard(Option<Arc<OutputGate>>);
 
 impl OutputGate {
     pub(crate) fn begin(&self) {
@@ -120,7 +118,11 @@ impl OutputGate {
     pub(crate) async fn within<T>(self: &Arc<Self>, handler: impl Future<Output = T>) -> T {
         let mut handler = pin!(handler);
         poll_fn(|cx| {
-            let _restore = RestoreGuard(CURRENT.replace(Some(Arc::clone(self))));
+            // Restores the thread-local, even if the poll panics.
+            let _restore = DropGuard::new(CURRENT.replace(Some(Arc::clone(self))), |before| {
+                IS_SET.set(before.is_some());
+                CURRENT.set(before);
+            });
             IS_SET.set(true);
             handler.as_mut().poll(cx)
         })
@@ -133,13 +135,6 @@ impl Progress {
         if !self.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
             self.wakers.push(cx.waker().clone());
         }
-    }
-}
-
-impl Drop for RestoreGuard {
-    fn drop(&mut self) {
-        IS_SET.set(self.0.is_some());
-        CURRENT.set(self.0.take());
     }
 }
 

@@ -3,6 +3,7 @@
 use std::{
     any::Any,
     future::pending,
+    mem::DropGuard,
     sync::{Arc, OnceLock},
 };
 
@@ -60,9 +61,6 @@ struct Durable<S> {
 struct Conflict {
     node: String,
 }
-
-/// Closes the table when the service stops or restarts.
-struct OpenTable<'a>(&'a Service);
 
 impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
     /// Keeps the state of each [entity](Self::per_key) or of a [singleton](Self::singleton) in a store.
@@ -350,7 +348,12 @@ async fn run(
     service.follow_pause(&*table).await.map_err(|why| format!("its store cannot be read: {why}"))?;
     *service.table.lock() = Some(Arc::clone(&table));
     let shards = shards::of(&table);
-    let (_open, writer) = (OpenTable(service), service.queue.open(&shards, status));
+    // Closes the table when the service stops or restarts.
+    let _close_table = DropGuard::new((), |()| {
+        let table = service.table.lock().take();
+        drop(table);
+    });
+    let writer = service.queue.open(&shards, status);
     let conflict = async {
         let mut changes = node.follow_changes();
         loop {
@@ -443,12 +446,5 @@ impl Conflict {
         );
         service.status.update(|report| report.conflict = Some(why.clone()));
         why
-    }
-}
-
-impl Drop for OpenTable<'_> {
-    fn drop(&mut self) {
-        let table = self.0.table.lock().take();
-        drop(table);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     future::{poll_fn, ready},
+    mem::DropGuard,
     panic::AssertUnwindSafe,
     pin::pin,
     sync::{
@@ -83,9 +84,6 @@ const HELD: u8 = 0;
 const FORWARDED: u8 = 1;
 const ABANDONED: u8 = 2;
 
-/// Abandons a call when its future is dropped.
-struct AbandonGuard<'a>(&'a ForwardState);
-
 /// A response that can pass through layers.
 pub(crate) trait LayeredAnswer: Send + 'static {
     /// Whether the response is the service's own error.
@@ -119,7 +117,10 @@ impl Layers {
     /// Runs the layers until they respond or the call is abandoned.
     async fn run_until_abandoned(&self, request: Request) -> Result<Response, Failure> {
         let forward_state = Arc::clone(&request.facts.forward_state);
-        let _abandon = AbandonGuard(&forward_state);
+        // Abandons the call when this future is dropped.
+        let _abandon = DropGuard::new((), |()| {
+            forward_state.give_up();
+        });
         let (deadline, cancel) = (request.facts.deadline, request.facts.cancel.clone());
         let mut responding = pin!(self.respond_catching_panics(request));
         let answer = tokio::select! {
@@ -243,12 +244,6 @@ impl ForwardState {
     /// Marks the call as abandoned. Returns `false` if it was already forwarded.
     pub(crate) fn give_up(&self) -> bool {
         self.0.compare_exchange(HELD, ABANDONED, AcqRel, Acquire).is_ok() || self.0.load(Acquire) == ABANDONED
-    }
-}
-
-impl Drop for AbandonGuard<'_> {
-    fn drop(&mut self) {
-        self.0.give_up();
     }
 }
 

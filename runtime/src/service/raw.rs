@@ -4,7 +4,7 @@
 mod queued;
 mod table;
 
-use std::sync::Arc;
+use std::{mem::DropGuard, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -225,7 +225,9 @@ async fn run(service: &impl RawService, cx: &Context, call: QueuedRawCall) {
     let running = RunningCall::begin(cx, class);
     let described = cx.core().described.as_deref();
     let may_change = described.is_some_and(|described| described.description.methods[call.number].exclusive);
-    let _changed = (may_change && service.signals_change(call.number)).then(|| SignalChangeOnDrop(cx));
+    // Notifies watchers of a change when the call finishes, even if its handler is dropped midway.
+    let _changed = (may_change && service.signals_change(call.number))
+        .then(|| DropGuard::new((), move |()| cx.changed()));
     let end = |answer: &Result<RawAnswer, RawError>| {
         if let Some(mut running) = running {
             running.has_failed = matches!(answer, Err(RawError::Failed(_)));
@@ -246,14 +248,5 @@ impl QueuedRawCall {
         let (traceparent, tracestate) = trace.w3c_headers();
         let call = RawCall { method: number, codec, arguments, upload, traceparent, tracestate, trace };
         reply.answer(cx, handler(call).await);
-    }
-}
-
-/// Notifies watchers of a change when a call finishes, even if its handler is dropped midway.
-struct SignalChangeOnDrop<'a>(&'a Context);
-
-impl Drop for SignalChangeOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.changed();
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     cell::RefCell,
-    mem,
+    mem::{self, DropGuard},
     pin::Pin,
     sync::{
         Arc,
@@ -37,9 +37,6 @@ pin_project! {
         work: F,
     }
 }
-
-/// A guard that restores the previous current process when dropped.
-struct ProcessGuard<'a>(&'a mut Process);
 
 thread_local! {
     static CURRENT: RefCell<Process> = const { RefCell::new(Process(None)) };
@@ -102,7 +99,7 @@ impl Process {
     }
 }
 
-// === impl InProcess, ProcessGuard ===
+// === impl InProcess ===
 
 impl<F: Future> Future for InProcess<F> {
     type Output = F::Output;
@@ -115,15 +112,9 @@ impl<F: Future> Future for InProcess<F> {
         }
         let _entered = this.process.0.is_some().then(|| {
             this.process.swap_with_current();
-            ProcessGuard(this.process)
+            // Restores the previous current process.
+            DropGuard::new(this.process, Process::swap_with_current)
         });
         this.work.poll(cx)
-    }
-}
-
-impl Drop for ProcessGuard<'_> {
-    #[inline]
-    fn drop(&mut self) {
-        self.0.swap_with_current();
     }
 }

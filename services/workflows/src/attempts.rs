@@ -3,6 +3,7 @@
 use std::{
     fmt,
     future::{pending, poll_fn},
+    mem::DropGuard,
     panic::AssertUnwindSafe,
     sync::{Arc, atomic::Ordering::Relaxed},
     task::Poll,
@@ -17,7 +18,6 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    execution::Execution,
     heartbeats::{CHECKPOINT_BYTES_MAX, Heartbeats},
     ids,
     journal::Outcome,
@@ -70,12 +70,6 @@ struct Admission {
     _permit: Option<Permit>,
     isolation: Option<Isolation>,
 }
-
-/// Counts an attempt as running.
-struct Running<'a>(&'a Execution);
-
-/// Counts an operation as waiting for a permit.
-struct Queued<'a>(Operation<'a>, Claimant);
 
 impl Policy {
     /// Without any limit on attempts.
@@ -309,18 +303,23 @@ impl Operation<'_> {
     /// The run needs no memory while it waits. Returns `None` after a cancellation.
     async fn acquire_permit(self, limit: usize, scope: &Scope) -> Option<Permit> {
         let (permits, pool) = (&self.execution.settings.permits, (self.read(ToString::to_string), limit));
-        let queued = Queued(self, self.claimant());
+        let claimant = self.claimant();
+        // The operation counts as waiting for a permit until this is dropped.
+        let _queued = DropGuard::new((), |()| {
+            self.execution.inner.lock().queued.remove(&self.number);
+            permits.detach(&claimant);
+        });
         let acquiring = poll_fn(|cx| {
             let is_stopping = {
                 let mut inner = self.execution.inner.lock();
                 inner.queued.insert(self.number);
                 inner.is_stopping
             };
-            if is_stopping { Poll::Pending } else { permits.poll(&pool, &queued.1, cx.waker()) }
+            if is_stopping { Poll::Pending } else { permits.poll(&pool, &claimant, cx.waker()) }
         });
         let permit = scope.cancelled.run_until_cancelled(acquiring).await;
         if permit.is_none() {
-            permits.withdraw(&queued.1);
+            permits.withdraw(&claimant);
         }
         permit
     }
@@ -344,7 +343,12 @@ impl Operation<'_> {
         if !may_begin {
             return pending().await;
         }
-        let running = Running(execution);
+        // The attempt counts as running until this is dropped.
+        let running = DropGuard::new((), |()| {
+            // The driver resets the count before it drops the function.
+            let mut inner = execution.inner.lock();
+            inner.running_attempts = inner.running_attempts.saturating_sub(1);
+        });
         let span =
             self.read(|it| execution.node.span(format_args!("{} {}", it.kind, it.name), &execution.trace));
         let outcome = match &span {
@@ -358,20 +362,5 @@ impl Operation<'_> {
             span.fail(if let Outcome::Failure(failure) = &outcome { Some(failure) } else { None });
         }
         outcome
-    }
-}
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        // The driver resets the count before it drops the function.
-        let mut inner = self.0.inner.lock();
-        inner.running_attempts = inner.running_attempts.saturating_sub(1);
-    }
-}
-
-impl Drop for Queued<'_> {
-    fn drop(&mut self) {
-        self.0.execution.inner.lock().queued.remove(&self.0.number);
-        self.0.execution.settings.permits.detach(&self.1);
     }
 }

@@ -3,13 +3,14 @@
 use std::{
     fmt,
     future::poll_fn,
+    mem::DropGuard,
     task::{Context, Poll},
 };
 
 use async_trait::async_trait;
 use bytes::{Bytes, BytesMut};
 
-use super::{Mux, WaitId, Waiter};
+use super::{Mux, Waiter};
 use crate::{
     Address, Channel, ChannelId, ChannelReader, ChannelWriter, CloseCode, PeerIdentity, RawReader, RawWriter,
     ReadError, ResetCode, Session, SessionClosed, SessionStats, WriteError, session::shorten_reason,
@@ -42,24 +43,16 @@ struct MuxWriter<S: Side> {
     channel: u64,
 }
 
-/// Deregisters a waiter when its future is dropped.
-struct WaitGuard<'a, S: Side> {
-    side: &'a S,
-    id: WaitId,
-}
-
-impl<S: Side> Drop for WaitGuard<'_, S> {
-    fn drop(&mut self) {
-        self.side.act(|mux| mux.end_wait(self.id));
-    }
-}
-
 // === impl MuxSession ===
 
 impl<S: Side> MuxSession<S> {
     async fn wait<T>(&self, poll: fn(&mut Mux, Waiter<'_>) -> Poll<T>) -> T {
-        let guard = WaitGuard { side: &self.side, id: self.side.act(Mux::begin_wait) };
-        poll_fn(|cx| self.side.act(|mux| poll(mux, Waiter { id: guard.id, waker: cx.waker() }))).await
+        let id = self.side.act(Mux::begin_wait);
+        // Deregisters the waiter, even if this future is dropped.
+        let _guard = DropGuard::new((), |()| {
+            self.side.act(|mux| mux.end_wait(id));
+        });
+        poll_fn(|cx| self.side.act(|mux| poll(mux, Waiter { id, waker: cx.waker() }))).await
     }
 
     fn channel(&self, id: u64) -> Channel {

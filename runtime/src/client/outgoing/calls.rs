@@ -8,6 +8,7 @@ mod deadlines;
 
 use std::{
     future::poll_fn,
+    mem::DropGuard,
     ops::Range,
     pin::{Pin, pin},
     sync::{
@@ -148,21 +149,15 @@ pub(crate) enum TrySend {
 
 /// Returns the future that the channel's actor runs until the channel ends.
 pub(crate) fn run(channel: Arc<ChannelCaller>, frames: Frames, writer: ChannelWriter) -> Work {
-    let guard = CallerGuard(channel);
+    // Closes the channel when its actor exits, even if the actor is stopped or panics.
+    let guard = DropGuard::new(channel, |channel| {
+        channel.end(&channel_end::connection_lost("the channel's actor was stopped"));
+    });
     Box::pin(async move {
-        let why = Arc::clone(&guard.0).run(frames, writer).await;
-        guard.0.end(&why);
+        let why = Arc::clone(&*guard).run(frames, writer).await;
+        guard.end(&why);
         Ok(())
     })
-}
-
-/// Closes the channel when its actor exits, even if the actor is stopped or panics.
-struct CallerGuard(Arc<ChannelCaller>);
-
-impl Drop for CallerGuard {
-    fn drop(&mut self) {
-        self.0.end(&channel_end::connection_lost("the channel's actor was stopped"));
-    }
 }
 
 impl ChannelCaller {

@@ -1,6 +1,7 @@
 //! Makes a handler's wait for a concurrency limit visible to queue times, load shedding and deadlock detection.
 
 use std::{
+    mem::DropGuard,
     pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     task::Poll,
@@ -11,7 +12,7 @@ use qmesh_transport::Backoff;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    graph::{PermitQueue, WaitGraph},
+    graph::WaitGraph,
     search::{self, Edges, Path, SEARCH_AFTER, Target},
 };
 use crate::{
@@ -38,9 +39,6 @@ struct Holder {
     method: usize,
     since: Instant,
 }
-
-/// Keeps a handler in the queue until it is dropped.
-struct Place<'a>(&'a PermitQueue, u64);
 
 impl Context {
     /// Awaits `acquire`, which takes one permit of a concurrency limit that all handlers of this service share.
@@ -110,9 +108,13 @@ impl Context {
             handler: handler_number(host.wait_graph()),
             ..WaitingCall::default()
         };
-        let place = Place(queue, host.wait_graph().next_number());
+        let place = host.wait_graph().next_number();
+        // The handler stays in the queue until this future ends or is dropped.
+        let _leave_queue = DropGuard::new((), |()| {
+            queue.waiting.lock().remove(&place);
+        });
         queue.taken.store(taken() as u64, Relaxed);
-        queue.waiting.lock().insert(place.1, (Instant::now(), own.clone()));
+        queue.waiting.lock().insert(place, (Instant::now(), own.clone()));
         let _span =
             MessageSpan::resume(host.telemetry(), host.name(), &QUEUE_SPAN, &TraceParent::resumable());
         let mut searches = 0;
@@ -169,11 +171,5 @@ impl Drop for HeldPermit {
         } else {
             queue.times.lock().record(*method, 1, since.elapsed());
         }
-    }
-}
-
-impl Drop for Place<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.lock().remove(&self.1);
     }
 }

@@ -4,6 +4,7 @@
 use std::{
     borrow::Cow,
     collections::VecDeque,
+    mem::DropGuard,
     pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -126,7 +127,8 @@ pub(crate) async fn run(endpoint: Arc<Endpoint>, channel: ServedChannel) -> Resu
         core: Arc::clone(&endpoint.core),
         replies: Some(Arc::clone(&replies)),
     });
-    let replies_guard = RepliesGuard(Arc::clone(&replies));
+    // Closes the replies when the channel closes or this future is dropped.
+    let replies_guard = DropGuard::new(Arc::clone(&replies), |replies| replies.end());
     if agreed.takes_news && agreed.rights.send_updates_through(&replies) {
         endpoint.send_rights_update(&agreed.rights);
     }
@@ -170,15 +172,6 @@ pub(crate) async fn run(endpoint: Arc<Endpoint>, channel: ServedChannel) -> Resu
     };
     drop(replies_guard);
     result.inspect_err(|error| writer.reset(error.reset_code()))
-}
-
-/// Closes the replies when the channel closes or its future is dropped.
-struct RepliesGuard(Arc<Replies>);
-
-impl Drop for RepliesGuard {
-    fn drop(&mut self) {
-        self.0.end();
-    }
 }
 
 // === impl CallReceiver ===

@@ -5,6 +5,7 @@
 use std::{
     borrow::Cow,
     collections::BTreeMap,
+    mem::DropGuard,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -65,9 +66,6 @@ pub(crate) struct DrainCallGuard {
 #[derive(Debug)]
 pub(crate) struct DrainWorkGuard(Arc<Drain>);
 
-/// Counts an outgoing streaming call.
-struct OutgoingStreamGuard<'a>(&'a Drain);
-
 impl Drain {
     /// Creates the drain state of the named node. The drain has not started.
     pub(crate) fn new(node: &str) -> Self {
@@ -118,7 +116,9 @@ impl Drain {
     /// Runs an outgoing streaming call, and records when it makes progress.
     pub(crate) async fn watch<T>(&self, call: impl Future<Output = T>) -> T {
         self.outgoing.fetch_add(1, Relaxed);
-        let _guard = OutgoingStreamGuard(self);
+        let _guard = DropGuard::new((), |()| {
+            self.outgoing.fetch_sub(1, Relaxed);
+        });
         let mut call = std::pin::pin!(call);
         std::future::poll_fn(|cx| {
             // Each poll counts as progress: the call is only polled when an item is transferred or buffer
@@ -172,7 +172,7 @@ impl DrainCallGuard {
     }
 }
 
-// === impl DrainCallGuard, DrainWorkGuard, OutgoingStreamGuard ===
+// === impl DrainCallGuard, DrainWorkGuard ===
 
 impl Drop for DrainCallGuard {
     fn drop(&mut self) {
@@ -194,11 +194,5 @@ impl DrainWorkGuard {
 impl Drop for DrainWorkGuard {
     fn drop(&mut self) {
         self.0.work.fetch_sub(1, Relaxed);
-    }
-}
-
-impl Drop for OutgoingStreamGuard<'_> {
-    fn drop(&mut self) {
-        self.0.outgoing.fetch_sub(1, Relaxed);
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     fmt,
     future::ready,
+    mem::DropGuard,
     pin::pin,
     sync::{Arc, Once, OnceLock},
     time::Duration,
@@ -99,9 +100,6 @@ struct Running {
     /// Resolves when the instance has left the cluster, after any handover.
     left_receiver: oneshot::Receiver<()>,
 }
-
-/// Stops the running instance when the service exits for any reason.
-struct StopGuard(Arc<Instance>);
 
 impl MailboxService {
     /// Creates an instance with this store: [`Embedded`](super::Embedded) or [`Postgres`](super::Postgres).
@@ -268,13 +266,16 @@ impl Handler {
         );
         *current_instance.lock() = Arc::downgrade(&instance);
         register_metrics.call_once(|| observe(&instance.node, current_instance));
-        let guard = StopGuard(Arc::clone(&instance));
+        // Stops the running instance when the service exits for any reason.
+        let guard = DropGuard::new(Arc::clone(&instance), |instance| {
+            instance.with(InstanceState::close);
+        });
         cx.spawn_vital_named("writer", async move {
             tokio::select! {
                 biased;
-                written = guard.0.write() => written,
-                refusal = guard.0.watch_owner() => Err(refusal),
-                () = guard.0.watch_directory() => Ok(()),
+                written = guard.write() => written,
+                refusal = guard.watch_owner() => Err(refusal),
+                () = guard.watch_directory() => Ok(()),
             }
         });
         let (member, draining, (left_sender, left_receiver)) =
@@ -593,16 +594,10 @@ impl Mailbox for Handler {
     }
 }
 
-// === impl MailboxService, StopGuard ===
+// === impl MailboxService ===
 
 impl fmt::Debug for MailboxService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MailboxService").field("limits", &self.limits).finish_non_exhaustive()
-    }
-}
-
-impl Drop for StopGuard {
-    fn drop(&mut self) {
-        self.0.with(InstanceState::close);
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     io::{self, IsTerminal as _},
+    mem::DropGuard,
     process::ExitCode,
     thread,
     time::Duration,
@@ -59,24 +60,15 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     // The `Window` holds the nodes' recent reports, from which the rates are computed.
     let mut window = Window::new();
     let first = client.rates(&mut window).await?;
-    let mut screen = TerminalGuard(ratatui::try_init()?);
+    let mut screen = DropGuard::new(ratatui::try_init()?, |_screen| ratatui::restore());
     let poll_both = async |sender: mpsc::Sender<Update>| {
         tokio::join!(
             poll_rates(client, window, &target, sender.clone()),
             Box::pin(poll_findings(&target, sender))
         );
     };
-    show(&mut screen.0, poll_both, first).await?;
+    show(&mut screen, poll_both, first).await?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// A guard that restores the terminal on drop.
-struct TerminalGuard(DefaultTerminal);
-
-impl Drop for TerminalGuard {
-    fn drop(&mut self) {
-        ratatui::restore();
-    }
 }
 
 /// The output of `-o json`.

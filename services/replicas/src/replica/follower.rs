@@ -3,7 +3,7 @@
 //! A silent stream proves nothing, because its owner may be paused, cut off or fenced. A probe goes to the
 //! key's current owner, and a durable one checks its fencing token before it responds.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, mem::DropGuard, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use qmesh::{Backoff, Receiver};
@@ -30,9 +30,6 @@ const APPLIED_MAX: usize = 256;
 /// Tells the readers when the task ends for any reason.
 pub(super) struct StopGuard(pub(super) Arc<Shared>);
 
-/// Marks the replica as stale while its loop waits for a restart.
-struct StaleGuard<'a>(&'a Shared);
-
 fn lost(why: &str) -> Error {
     Error::Unavailable(why.to_owned())
 }
@@ -43,7 +40,10 @@ pub(super) fn lagging() -> Error {
 }
 
 pub(super) async fn run(remote: &Remote, shared: &Shared, members: &Members) {
-    let _stale_on_drop = StaleGuard(shared);
+    // Marks the replica as stale while this loop waits for a restart.
+    let _stale_on_drop = DropGuard::new((), |()| {
+        shared.change(|state| state.set_problem(Some(lost("its subscription was interrupted"))));
+    });
     let mut backoff = RESUBSCRIBE_BACKOFF;
     loop {
         let started = Instant::now();
@@ -123,12 +123,6 @@ async fn probe(remote: &Remote, shared: &Shared) -> Result<Infallible, Error> {
             state.set_problem(is_behind.then(lagging));
             state.remove_departed();
         });
-    }
-}
-
-impl Drop for StaleGuard<'_> {
-    fn drop(&mut self) {
-        self.0.change(|state| state.set_problem(Some(lost("its subscription was interrupted"))));
     }
 }
 

@@ -1,8 +1,11 @@
 //! One peer's session: handshake, authentication, limits and drain.
 
-use std::sync::{
-    Arc, Weak,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    mem::DropGuard,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use parking_lot::Mutex;
@@ -54,9 +57,6 @@ pub(super) struct SessionState {
     has_unwritten: Notify,
 }
 
-/// Closes a session on drop, because its call tasks would otherwise keep it open.
-struct CloseOnDrop(Session);
-
 /// Serves an incoming connection: completes the handshake, then handles the peer's calls until its session
 /// ends.
 pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival) {
@@ -85,15 +85,16 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
             return tracing::debug!(target: "qmesh::gateway", ?remote, %error, "a qtalk handshake has failed");
         }
     };
-    let session_guard = CloseOnDrop(accepted.session.clone());
+    // Closes the session on drop, because its call tasks would otherwise keep it open.
+    let session_guard = DropGuard::new(accepted.session.clone(), |session| session.close());
     match Box::pin(identify_caller(&listener_state, &accepted)).await {
         Ok(authenticated) => {
             Box::pin(serve_calls(Arc::clone(&listener_state), accepted.session, authenticated)).await
         }
         Err(status) => Box::pin(refuse(&listener_state, accepted.session, account, status)).await,
     }
-    session_guard.0.close();
-    session_guard.0.closed().await;
+    session_guard.close();
+    session_guard.closed().await;
 }
 
 /// Authenticates the peer. `accepted` holds its session and the credentials that it presented.
@@ -253,13 +254,5 @@ impl SessionState {
                 return;
             }
         }
-    }
-}
-
-// === impl CloseOnDrop ===
-
-impl Drop for CloseOnDrop {
-    fn drop(&mut self) {
-        self.0.close();
     }
 }
