@@ -2,24 +2,30 @@
 //!
 //! The nodes were stopped once and then killed, so half of the data is in the tables, and half in the journals.
 //!
-//! No test depends on the date. cc31c7e8 ran under faketime, ten minutes before the time at which the clock of a
-//! test mesh starts. The certificate of its CA was extended to 100 years with openssl, and its key is no secret.
+//! No test depends on the date. cc31c7e8 and 0.1.4 ran under faketime, ten minutes before the time at which the
+//! clock of a test mesh starts. They share a CA, whose certificate was extended to 100 years with openssl, and whose
+//! key is no secret.
+//!
+//! The nodes `post` and `maps` ran as in `serve`, and commands gave them what `check_contents` reads.
+//! `mailbox-tables.sql` is from `pg_dump --inserts`, after the same commands with `--postgres`.
 
 mod orders;
 mod workflows;
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
+use qmesh_test_support::postgres;
 use serde_json::{Value, json};
 
 use crate::host::{Host, NodeProcess};
 
 const A7E3C939: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/commands/released/a7e3c939");
 const CC31C7E8: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/commands/released/cc31c7e8");
+const V0_1_4: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/commands/released/0.1.4");
 
-fn host_of_cc31c7e8() -> Host {
+fn host_of(release: &str) -> Host {
     let host = Host::new();
-    unpack(&Path::new(CC31C7E8).join("data"), &host.path().join(".qmesh"));
+    unpack(&Path::new(release).join("data"), &host.path().join(".qmesh"));
     host
 }
 
@@ -60,6 +66,15 @@ async fn serve(host: &Host) -> [NodeProcess; 2] {
 }
 
 async fn check_contents(host: &Host) {
+    check_mailbox(host).await;
+    let entries = json!([
+        { "key": "colour", "value": "green", "revision": 1, "expires_ms": null },
+        { "key": "visits", "value": 7, "revision": 3, "expires_ms": null },
+    ]);
+    assert_eq!(host.json(&["map", "list", "flags"]).await, entries);
+}
+
+async fn check_mailbox(host: &Host) {
     let peeked = host.run(&["mailbox", "peek", "orders", "-o", "json"]).await;
     let fields = |line| {
         let message: Value = serde_json::from_str(line).unwrap();
@@ -71,11 +86,6 @@ async fn check_contents(host: &Host) {
         "{peeked:?}"
     );
     assert_eq!(host.json(&["mailbox", "set", "orders"]).await["senders"], json!(["client/cli"]));
-    let entries = json!([
-        { "key": "colour", "value": "green", "revision": 1, "expires_ms": null },
-        { "key": "visits", "value": 7, "revision": 3, "expires_ms": null },
-    ]);
-    assert_eq!(host.json(&["map", "list", "flags"]).await, entries);
 }
 
 #[tokio::test]
@@ -98,14 +108,14 @@ async fn the_backups_of_a7e3c939_are_imported_whole() {
 
 #[tokio::test]
 async fn the_files_of_cc31c7e8_open_whole_in_their_own_mesh() {
-    let host = host_of_cc31c7e8();
+    let host = host_of(CC31C7E8);
     let _nodes = serve(&host).await;
     check_contents(&host).await;
 }
 
 #[tokio::test]
 async fn another_mesh_refuses_the_files_of_cc31c7e8() {
-    let host = host_of_cc31c7e8();
+    let host = host_of(CC31C7E8);
     let owner = "root CA figdxiydkcazlmum";
     fs::remove_dir_all(host.path().join(".qmesh/authority")).unwrap();
     for node in ["post", "maps"] {
@@ -119,9 +129,31 @@ async fn another_mesh_refuses_the_files_of_cc31c7e8() {
 
 #[tokio::test]
 async fn a_change_under_a_grant_of_cc31c7e8_stays_in_force() {
-    let host = host_of_cc31c7e8();
+    let host = host_of(CC31C7E8);
     let _node = host.start(&["serve", "echo.Echo", "--name", "maps"]).await;
     assert_eq!(host.json(&["policy", "status"]).await["applied"]["by"], "client/team");
     let call = host.run(&["call", "echo.Echo/say", r#"{"text":"hi"}"#, "-o", "json"]).await;
     assert!(call.code == 6 && call.stderr.contains("denies it"), "{call:?}");
+}
+
+#[tokio::test]
+async fn the_files_of_0_1_4_open_whole_and_its_policy_stays_in_force() {
+    let host = host_of(V0_1_4);
+    let _nodes = serve(&host).await;
+    check_contents(&host).await;
+    let applied = fs::read_to_string(format!("{V0_1_4}/data/authority/applied-policy-dev.toml")).unwrap();
+    assert_eq!(host.json(&["policy", "status"]).await["source"], applied);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn the_mailbox_tables_of_0_1_4_in_postgres_open_whole() {
+    let database = postgres::Server::start();
+    database.sql(include_str!("released/0.1.4/mailbox-tables.sql"));
+    let host = host_of(V0_1_4);
+    fs::remove_dir_all(host.path().join(".qmesh/nodes")).unwrap();
+    let url = database.url();
+    let _post =
+        host.start(&["mailbox", "serve", "--name", "post", "--owner", "*=*", "--postgres", &url]).await;
+    check_mailbox(&host).await;
 }

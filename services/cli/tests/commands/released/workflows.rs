@@ -1,4 +1,4 @@
-//! Runs of the example `orders` that cc31c7e8 has stored.
+//! Runs of the example `orders` that cc31c7e8 and 0.1.4 have stored. Both ran it with `all` in place of `each`.
 //!
 //! - The subscription `ada` has sent one parcel, and sleeps for 30 days.
 //! - The orders `forgotten` and `shipped` have each reserved a desk, and wait 3 days for their approval.
@@ -15,7 +15,7 @@ use qmesh_workflows::{RunStatus, RunsClient, testing::replay};
 use serde_json::Value;
 
 use super::{
-    CC31C7E8, check_contents, host_of_cc31c7e8,
+    CC31C7E8, V0_1_4, check_contents, host_of,
     orders::{self, Charges, ORDER, SUBSCRIPTION, StockClient},
     serve,
 };
@@ -28,9 +28,16 @@ const DAY_MS: i64 = 24 * 3_600_000;
 
 #[tokio::test]
 async fn runs_in_files_resume_with_their_idempotency_keys() {
-    let host = host_of_cc31c7e8();
+    let host = host_of(CC31C7E8);
     let store = host.path().join(".qmesh/nodes/orders").display().to_string();
     resume(&host, store, "18bcfdc56f35cd90919cd054aeb-0-5").await;
+}
+
+#[tokio::test]
+async fn runs_of_0_1_4_resume_with_their_idempotency_keys() {
+    let host = host_of(V0_1_4);
+    let store = host.path().join(".qmesh/nodes/orders").display().to_string();
+    resume(&host, store, "fe982f3c0c2c7d99d579d64ddfa83561").await;
 }
 
 #[tokio::test]
@@ -38,7 +45,7 @@ async fn runs_in_files_resume_with_their_idempotency_keys() {
 async fn runs_in_postgres_resume_with_their_idempotency_keys() {
     let database = postgres::Server::start();
     database.sql(include_str!("cc31c7e8/tables.sql"));
-    resume(&host_of_cc31c7e8(), database.url(), "18bcfdc515d9ee2336261d1d2e7-0-5").await;
+    resume(&host_of(CC31C7E8), database.url(), "18bcfdc515d9ee2336261d1d2e7-0-5").await;
 }
 
 #[tokio::test]

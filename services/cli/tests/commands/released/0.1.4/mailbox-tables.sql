@@ -1,0 +1,30 @@
+SELECT pg_catalog.set_config('search_path', '', false);
+CREATE TABLE public.qmesh_format (
+    version integer NOT NULL
+);
+CREATE TABLE public.qmesh_mailboxes (
+    name text NOT NULL,
+    holder bigint NOT NULL,
+    since timestamp with time zone NOT NULL
+);
+CREATE TABLE public.qmesh_rows (
+    mailbox text NOT NULL,
+    at bigint NOT NULL,
+    origin integer NOT NULL,
+    entry bytea NOT NULL,
+    body bytea NOT NULL
+);
+INSERT INTO public.qmesh_format VALUES (1);
+INSERT INTO public.qmesh_mailboxes VALUES ('qmesh store id', -1955305176512198331, 'infinity');
+INSERT INTO public.qmesh_mailboxes VALUES ('orders', -3423581725929542179, '2027-01-09 16:19:17.990195+00');
+INSERT INTO public.qmesh_mailboxes VALUES ('qmesh owner {"mesh":"dev","roots":["figdxiydkcazlmum"],"generation":1699999403189,"served":[28333323]}', 0, 'infinity');
+INSERT INTO public.qmesh_mailboxes VALUES ('qmesh commits of -3423581725929542179', 23, '2027-02-08 16:19:18.400114+00');
+INSERT INTO public.qmesh_rows VALUES ('orders', 0, 0, '\x86a972656365697665727390a773656e6465727391aa636c69656e742f636c69a6746f7069637390a67365745f6174cf0000018bcfdc5b9ca769735f6c6f7374c2a5636865636bce0d5011bb', '\x');
+INSERT INTO public.qmesh_rows VALUES ('orders', 1699999407131000, 112698586, '\x89a673656e646572aa636c69656e742f636c69a26964a56669727374a36b6579a16ba26174cf0000018bcfdc5c1ba5627974657368a374746ccf000002de41353000a4656e6473cf0000046a11118c1ba373756dcecb5fdbeba5636865636bce0728017e', '\x82a7756e69785f6d73cf0000018bcfdc5c1ba76d65737361676586a9726563697069656e74a66f7264657273a26964a56669727374a77061796c6f6164c406612070656172a674746c5f6d73cf000002de41353000a36b6579a16ba76865616465727381a161a162');
+INSERT INTO public.qmesh_rows VALUES ('orders', 1699999407272000, 112698586, '\x88a673656e646572aa636c69656e742f636c69a26964a67365636f6e64a26174cf0000018bcfdc5ca8a5627974657356a374746ccf000002de41353000a4656e6473cf0000046a11118ca8a373756dce085cc15ea5636865636bce4a17bf1c', '\x82a7756e69785f6d73cf0000018bcfdc5ca8a76d65737361676584a9726563697069656e74a66f7264657273a26964a67365636f6e64a77061796c6f6164c4066120706c756da674746c5f6d73cf000002de41353000');
+ALTER TABLE ONLY public.qmesh_format
+    ADD CONSTRAINT qmesh_format_pkey PRIMARY KEY (version);
+ALTER TABLE ONLY public.qmesh_mailboxes
+    ADD CONSTRAINT qmesh_mailboxes_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY public.qmesh_rows
+    ADD CONSTRAINT qmesh_rows_pkey PRIMARY KEY (mailbox, at, origin);
