@@ -35,11 +35,7 @@ impl List {
     /// Adds a peer's entries. Returns any other response as the error.
     fn merge(self, node: &NodeInner, answer: Answer) -> Result<(), Box<Answer>> {
         match (self, answer) {
-            (Self::DeadNodes, Answer::Dead(list)) => {
-                for dead in list {
-                    node.diagnostics().dead_nodes.lock().add(dead);
-                }
-            }
+            (Self::DeadNodes, Answer::Dead(list)) => node.add_dead_nodes(list),
             (Self::DeadNodes, other) => return Err(Box::new(other)),
             (Self::AbsentStores, answer) => {
                 for (service, server) in backup_check::read(answer)?.absent_stores {

@@ -6,7 +6,10 @@ use qmesh_discovery::{Change, NodeRecord, NodeState};
 
 use crate::{
     events,
-    node::{NodeInner, diagnostics::dead_nodes::DeadNode},
+    node::{
+        NodeInner,
+        diagnostics::dead_nodes::{DeadNode, DeadNodes},
+    },
     report::{Departure, NodeInfo},
     time::duration::millis,
 };
@@ -65,10 +68,24 @@ impl NodeInner {
     /// The nodes that died, and were neither replaced nor forgotten.
     pub(crate) fn dead_nodes(&self) -> Vec<DeadNode> {
         let mut dead = self.diagnostics().dead_nodes.lock();
+        self.remove_the_living(&mut dead);
+        dead.list()
+    }
+
+    /// Adds the dead nodes that a peer knows. Its list may be older than this node's directory, and may even
+    /// name this node.
+    pub(crate) fn add_dead_nodes(&self, of_peer: Vec<DeadNode>) {
+        let mut dead = self.diagnostics().dead_nodes.lock();
+        for node in of_peer {
+            dead.add(node);
+        }
+        self.remove_the_living(&mut dead);
+    }
+
+    fn remove_the_living(&self, dead: &mut DeadNodes) {
         for record in self.snapshot().nodes() {
             dead.record_alive(record, self.id(), || self.knows_issuer());
         }
-        dead.list()
     }
 
     /// Forgets the dead node called `name`. Returns whether such a node was known.
