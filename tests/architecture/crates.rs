@@ -21,7 +21,6 @@ const TRANSPORT: Crate = Crate {
         "panic",
         // Identities and addresses.
         "crypto",
-        "text",
         "node_id",
         "identity/name",
         "address",

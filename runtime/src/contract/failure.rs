@@ -30,8 +30,8 @@ pub enum Outcome {
 
 /// The reason why a call failed.
 ///
-/// Inside a service's own error, `Moving`, `Stale` and `Other` are serialized as `Unavailable`. The serialized names
-/// are part of every contract and every state that contains a [`Failure`], and a new one would break their callers.
+/// Inside a service's own error, some reasons are serialized as `Unavailable`. The serialized names are part of
+/// every contract and every state that contains a failure, so a new name would break their readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 #[non_exhaustive]

@@ -195,6 +195,7 @@ async fn a_reference_to_an_entity_has_its_key_and_is_stale_once_the_key_has_move
     let server = || CounterServer::per_key(|_| Count::default()).idle_timeout(Duration::from_secs(5));
     let mesh = Mesh::builder().furnish(move |_, node| node.serve(server())).build().await;
     mesh.stop(2).await;
+    mesh.agree(TIMEOUT).await;
     let (counters, mut entities) = (mesh.client::<CounterClient>(0), Vec::new());
     for key in (0..24).map(|number| format!("a/#@{number}")) {
         let remote = counters.by_key(&key).myself().await.unwrap();
