@@ -76,6 +76,12 @@ pub struct Import {
     discloses_uncaught: bool,
 }
 
+/// The link to a server, and the description of its services.
+struct Discovered {
+    link: Arc<Link>,
+    schema: Arc<Schema>,
+}
+
 impl Import {
     /// Creates an import of `target`. By default, a `grpcs` server must present a certificate from a public
     /// CA.
@@ -185,7 +191,7 @@ impl Import {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn server(self, name: &str) -> Result<Server<RawContract, ImportedService>, ImportError> {
-        let (link, schema) = self.discover().await?;
+        let Discovered { link, schema } = self.discover().await?;
         match &schema.services[..] {
             [_] => self.server_of(&link, name, &schema, 0),
             _ => Err(ImportError::SeveralServices(
@@ -205,7 +211,7 @@ impl Import {
     pub async fn servers(
         self,
     ) -> Result<BTreeMap<String, Server<RawContract, ImportedService>>, ImportError> {
-        let (link, schema) = self.discover().await?;
+        let Discovered { link, schema } = self.discover().await?;
         let names = schema.services.iter().map(|service| service.first.full_name()).enumerate();
         names
             .map(|(index, name)| Ok((name.to_owned(), self.server_of(&link, name, &schema, index)?)))
@@ -213,11 +219,11 @@ impl Import {
     }
 
     /// Not an `async fn`, because each program that awaits one would compile the gRPC client again.
-    fn discover(&self) -> BoxFuture<'_, Result<(Arc<Link>, Arc<Schema>), ImportError>> {
+    fn discover(&self) -> BoxFuture<'_, Result<Discovered, ImportError>> {
         Box::pin(self.connect_and_describe())
     }
 
-    async fn connect_and_describe(&self) -> Result<(Arc<Link>, Arc<Schema>), ImportError> {
+    async fn connect_and_describe(&self) -> Result<Discovered, ImportError> {
         let tls = match (self.target.has_tls(), &self.authorities) {
             (true, authorities) => {
                 Some(WebConnector::new(authorities.as_deref(), "h2").map_err(ImportError::Authorities)?)
@@ -251,7 +257,7 @@ impl Import {
         link.disconnect();
         let schema =
             Schema::new(Arc::clone(&link), self.selection.clone(), !self.sources.is_empty(), services);
-        Ok((link, Arc::new(schema)))
+        Ok(Discovered { link, schema: Arc::new(schema) })
     }
 
     fn server_of(
