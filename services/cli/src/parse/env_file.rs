@@ -2,7 +2,7 @@
 
 /// Parses lines of the form `[export] NAME=VALUE`. A quoted value may span lines. Nothing is expanded.
 pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
-    let text = text.replace("\r\n", "\n");
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut variables = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {
@@ -83,6 +83,7 @@ mod tests {
             (r"A='b \n # c' # note", r"b \n # c"),
             (r#"A="b\n\"c\"\d""#, "b\n\"c\"\\d"),
             ("A=\"b\r\nc\"\r\n", "b\nc"),
+            ("# note\rA=b\r", "b"),
         ] {
             assert_eq!(parse(text), Ok(vec![("A".to_owned(), value.to_owned())]), "{text}");
         }
