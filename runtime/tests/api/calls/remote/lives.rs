@@ -195,7 +195,8 @@ async fn a_reference_to_an_entity_has_its_key_and_is_stale_once_the_key_has_move
     let server = || CounterServer::per_key(|_| Count::default()).idle_timeout(Duration::from_secs(5));
     let mesh = Mesh::builder().furnish(move |_, node| node.serve(server())).build().await;
     mesh.stop(2).await;
-    mesh.agree(TIMEOUT).await;
+    let instances = |node: &Node| node.directory().snapshot().endpoints("remote.Counter").len();
+    until(TIMEOUT, || mesh.nodes().iter().all(|node| instances(node) == 2)).await;
     let (counters, mut entities) = (mesh.client::<CounterClient>(0), Vec::new());
     for key in (0..24).map(|number| format!("a/#@{number}")) {
         let remote = counters.by_key(&key).myself().await.unwrap();
@@ -209,7 +210,6 @@ async fn a_reference_to_an_entity_has_its_key_and_is_stale_once_the_key_has_move
     assert_eq!(entities[0].1.client(&mesh.node(1)).add(1).await.unwrap(), 1, "passivated and reactivated");
 
     mesh.restart(2).await;
-    let instances = |node: &Node| node.directory().snapshot().endpoints("remote.Counter").len();
     until(TIMEOUT, || mesh.nodes().iter().all(|node| instances(node) == 3)).await;
     let mut moved = 0;
     for (key, remote) in &entities {
