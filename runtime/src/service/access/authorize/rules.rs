@@ -117,7 +117,7 @@ impl Rules {
         self.allow.is_empty()
     }
 
-    /// Whether any rule matches callers by id. [`explain`](Self::explain) cannot evaluate such a rule.
+    /// Whether any rule matches callers by id. [`Self::explain_call`] cannot evaluate such a rule.
     #[must_use]
     pub fn name_ids(&self) -> bool {
         let mut callers = self.allow.iter().chain(&self.deny).flat_map(|rule| &rule.callers);
