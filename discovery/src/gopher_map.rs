@@ -342,6 +342,11 @@ impl GopherMap {
         self.node.gossip.stop().await;
     }
 
+    /// Stops gossip without telling the peers, although handles to this map remain.
+    pub fn abort(&self) {
+        self.node.gossip.abort();
+    }
+
     /// Returns the gossip counters since the node started.
     #[must_use]
     pub fn stats(&self) -> GossipStats {

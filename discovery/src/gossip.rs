@@ -288,7 +288,7 @@ impl Gossip {
                 self.run.lock().as_ref().map(|run| (run.generation, run.handle.termination_watcher()));
             let Some((generation, ended)) = current else { return GossipStopped::InOrder };
             let outcome = ended.await;
-            if self.run.lock().as_ref().is_some_and(|run| run.generation != generation) {
+            if self.run.lock().as_ref().is_none_or(|run| run.generation != generation) {
                 continue;
             }
             let newest = self.newest_generation();
@@ -309,6 +309,12 @@ impl Gossip {
         if let Some(run) = run {
             shut_down(run).await;
         }
+    }
+
+    /// Closes the inbox, which ends chitchat's task.
+    pub(crate) fn abort(&self) {
+        let run = self.run.lock().take();
+        drop(run);
     }
 
     pub(crate) fn stats(&self) -> GossipStats {

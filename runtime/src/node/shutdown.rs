@@ -245,6 +245,7 @@ impl NodeInner {
         self.tasks().renew();
         self.services_changed();
         self.parts.supervisor.end_without_waiting();
+        self.gopher_map().abort();
         self.events().end();
     }
 
