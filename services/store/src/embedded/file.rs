@@ -31,10 +31,19 @@ pub(crate) struct Disk {
     #[cfg(target_os = "linux")]
     direct: Option<Arc<Mutex<Direct>>>,
     has_failed: Arc<AtomicBool>,
-    /// The head as this process last wrote it.
-    head: Arc<Mutex<Vec<u8>>>,
+    expected: Arc<Mutex<Expected>>,
     /// `None` for a simulated disk, and for a file that is only read.
     file: Option<Arc<NamedFile>>,
+}
+
+/// What the file has unless another process changes it. Only writing the head or setting the length could hide such
+/// a change, so both check first.
+#[derive(Debug, Default)]
+struct Expected {
+    /// The head as this process last wrote it.
+    head: Vec<u8>,
+    /// The length that this process last set or saw. A write past the end may have added to it.
+    length: u64,
 }
 
 /// An open file, and the path at which the next start looks for it.
@@ -51,7 +60,7 @@ impl Disk {
             #[cfg(target_os = "linux")]
             direct: None,
             has_failed: Arc::default(),
-            head: Arc::default(),
+            expected: Arc::default(),
             file: None,
         }
     }
@@ -73,8 +82,12 @@ impl Disk {
     }
 
     pub(super) fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        let mut expected = self.expected.lock();
+        self.compare(&mut expected)?;
         self.flush(0, usize::MAX)?;
-        self.run_write(|| self.bytes.set_len(length))
+        self.run_write(|| self.bytes.set_len(length))?;
+        expected.length = length;
+        Ok(())
     }
 
     /// Reads a byte range of the file, padded with zeros past its end.
@@ -102,18 +115,25 @@ impl Disk {
 
     /// Writes the start of the file, without syncing.
     pub(super) fn write_head(&self, bytes: Vec<u8>) -> io::Result<()> {
-        let mut head = self.head.lock();
-        *head = bytes;
-        Ok(self.write(0, &head)?)
+        let mut expected = self.expected.lock();
+        self.compare(&mut expected)?;
+        self.write(0, &bytes)?;
+        expected.head = bytes;
+        Ok(())
     }
 
     /// Fails if another process has truncated the file or copied another over it.
-    pub(super) fn check_head(&self) -> io::Result<()> {
-        let head = self.head.lock();
-        if self.bytes.len()? > JOURNAL.end {
-            let mut found = vec![0; head.len()];
-            self.bytes.read(0, &mut found)?;
-            if found == *head {
+    pub(super) fn check_unchanged(&self) -> io::Result<()> {
+        self.compare(&mut self.expected.lock())
+    }
+
+    fn compare(&self, expected: &mut Expected) -> io::Result<()> {
+        let length = self.bytes.len()?;
+        if length >= expected.length {
+            let mut head = vec![0; expected.head.len()];
+            self.bytes.read(0, &mut head)?;
+            if head == expected.head {
+                expected.length = length;
                 return Ok(());
             }
         }

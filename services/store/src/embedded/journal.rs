@@ -140,7 +140,7 @@ impl Journal {
     /// Fails if the file was overwritten, even with a copy that lacks only the last record. Reading that record
     /// waits for the disk, so it is skipped while the modification time stays the same.
     pub(super) fn check_file(&mut self) -> io::Result<()> {
-        self.disk.check_head()?;
+        self.disk.check_unchanged()?;
         let modified = self.disk.modified()?;
         if let Some(last) = self.length.checked_sub(1).filter(|_| modified != self.modified) {
             let start = JOURNAL.start + (last / DATA_BYTES * SECTOR_BYTES) as u64;

@@ -145,6 +145,7 @@ impl Rows {
 
     /// Moves the recent changes into the tables, and so empties the journal.
     fn commit_memtable(&mut self) -> Result<(), redb::Error> {
+        self.journal.check_file()?;
         self.head.commit = self.tables.commit(&self.memtable)?;
         // Pass the head to the OS before any send is confirmed to its sender. The next sync makes the head
         // durable.

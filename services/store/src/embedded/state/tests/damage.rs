@@ -196,6 +196,38 @@ async fn no_write_is_confirmed_after_an_older_copy_has_overwritten_the_open_file
     assert_eq!(confirmations().await, [false; 2]);
 }
 
+/// A change of the owner commits the tables. That writes the head, and pages beyond the end of a truncated file.
+#[tokio::test]
+async fn a_commit_of_the_tables_does_not_hide_that_the_open_file_was_changed() {
+    type Damage = fn(now: &[u8], before: &[u8]) -> Vec<u8>;
+    let cases: [(&str, Damage); 3] = [
+        ("cut in the journal", |now, _| now[..1 << 20].to_vec()),
+        ("cut in the tables", |now, _| now[..TABLES + PAGE].to_vec()),
+        ("overwritten with a copy", |_, before| before.to_vec()),
+    ];
+    for (case, damage) in cases {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = ["state", "mail"].map(|name| directory.path().join(name));
+        let state = file::create(&paths[0], |disk| OpenFile::create(disk, "s")).unwrap().unwrap();
+        let mut mail = Embedded::file(&paths[1]);
+        mail.open(None).await.unwrap();
+        let Some(Applied::Claimed(token, _)) = apply(&state, 1, Action::Claim) else { panic!("no claim") };
+        let write = || apply(&state, 1, Action::Write(token, Write::default())).is_some();
+        let batch = || Batch { changes: vec![(key("a", 1), set("entry", None))], ..Batch::default() };
+        let copies = paths.each_ref().map(|path| fs::read(path).unwrap());
+        assert!(write() && mail.apply(batch()).await.is_ok());
+
+        for (path, copy) in paths.iter().zip(copies) {
+            fs::write(path, damage(&fs::read(path).unwrap(), &copy)).unwrap();
+            fs::File::options().write(true).open(path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+        }
+        let swapped =
+            [state.swap_owner("", "mesh".into()).is_ok(), mail.swap_owner("", "mesh").await.is_ok()];
+        let confirmed = [write(), mail.apply(batch()).await.is_ok()];
+        assert_eq!([swapped, confirmed], [[false; 2]; 2], "{case}");
+    }
+}
+
 size::also_in_full!(after_any_damage_each_write_is_unchanged_or_a_loss_is_reported);
 
 #[test]
