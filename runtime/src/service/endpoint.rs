@@ -72,7 +72,7 @@ impl Endpoint {
         self.core.contract.is::<C>()
     }
 
-    pub(super) const fn has_entities(&self) -> bool {
+    pub(crate) const fn has_entities(&self) -> bool {
         self.entities.is_some()
     }
 

@@ -104,7 +104,7 @@ impl MeshBuilder {
         self
     }
 
-    /// Starts the nodes, and waits until all of them see each other.
+    /// Starts the nodes, and waits until all of them see each other, and the services that need no warm-up.
     ///
     /// # Panics
     /// Panics if a node fails to start, if the nodes do not converge within 20 seconds, or if there are more
@@ -141,6 +141,7 @@ impl MeshBuilder {
             mesh.restart(number).await;
         }
         mesh.agree(CONVERGENCE_TIMEOUT).await;
+        mesh.agree_on_entity_services().await;
         mesh.watcher = Some(checks::watch(&mesh));
         mesh
     }

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     handle::Node,
+    service::KeyHost as _,
     task,
     telemetry::counters::OneWayCounts,
     testing::{Ledger, Mesh, mesh::NodeSlot},
@@ -16,6 +17,8 @@ use crate::{
 pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often the queues are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often an awaited condition is checked.
+const CONDITION_INTERVAL: Duration = Duration::from_millis(50);
 /// How long calls, channels and tasks may take to finish after the last caller has stopped.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -73,6 +76,22 @@ impl Mesh {
         let has_converged = wait_until(limit, agree).await;
         assert!(has_converged, "the nodes did not converge within {limit:?}: {}", self.views());
         start.elapsed()
+    }
+
+    /// Waits until the nodes see each other's services with entities. A node announces those only once it knows the
+    /// mesh, and a key that is used before then may move. A service that is still warming up is not awaited.
+    pub(super) async fn agree_on_entity_services(&self) {
+        let mut nodes = self.nodes();
+        nodes.retain(|node| node.inner().endpoints().iter().any(|it| it.has_entities() && !it.is_ready()));
+        if nodes.is_empty() {
+            return;
+        }
+        for node in &nodes {
+            Arc::clone(node.inner()).wait_for_discovery().await;
+        }
+        // The services have waited for the same moment, and must run first.
+        sleep(CONDITION_INTERVAL).await;
+        self.agree(CONVERGENCE_TIMEOUT).await;
     }
 
     fn views(&self) -> String {
@@ -139,7 +158,7 @@ async fn wait_until(limit: Duration, condition: impl Fn() -> bool) -> bool {
         if start.elapsed() >= limit {
             return false;
         }
-        sleep(Duration::from_millis(50)).await;
+        sleep(CONDITION_INTERVAL).await;
     }
     true
 }

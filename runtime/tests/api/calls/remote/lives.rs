@@ -194,9 +194,10 @@ async fn a_call_waits_for_a_service_that_warms_up() {
 async fn a_reference_to_an_entity_has_its_key_and_is_stale_once_the_key_has_moved() {
     let server = || CounterServer::per_key(|_| Count::default()).idle_timeout(Duration::from_secs(5));
     let mesh = Mesh::builder().furnish(move |_, node| node.serve(server())).build().await;
-    mesh.stop(2).await;
     let instances = |node: &Node| node.directory().snapshot().endpoints("remote.Counter").len();
-    until(TIMEOUT, || mesh.nodes().iter().all(|node| instances(node) == 2)).await;
+    assert!(mesh.nodes().iter().all(|node| instances(node) == 3), "a built mesh has all its instances");
+    mesh.stop(2).await;
+    mesh.agree(TIMEOUT).await;
     let (counters, mut entities) = (mesh.client::<CounterClient>(0), Vec::new());
     for key in (0..24).map(|number| format!("a/#@{number}")) {
         let remote = counters.by_key(&key).myself().await.unwrap();
