@@ -6,6 +6,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use qmesh::files;
+
 use super::race::Candidate;
 
 /// Maximum number of nodes to try, which limits the delay caused by stale address files.
@@ -35,7 +37,7 @@ pub(super) fn read(data_dir: &Path, name: Option<&str>) -> Vec<Candidate> {
 
 fn read_node(directory: &Path, node: &str) -> Option<AddressFile> {
     let path = directory.join("address");
-    let text = fs::read_to_string(&path).ok()?;
+    let text = files::read_text(&path, files::BYTES_MAX).ok()?;
     let modified_at = fs::metadata(&path).and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
     let modified_at = modified_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let addresses = text.lines().filter_map(|line| line.trim().parse().ok());
