@@ -34,13 +34,13 @@ jobs:
       # The Windows runner has no NASM.
       AWS_LC_SYS_PREBUILT_NASM: "1"
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: actions/setup-python@v7
         with:
           python-version: "3.11"
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
@@ -68,12 +68,12 @@ jobs:
         run: >-
           docker run --rm --volume "$PWD:/qmesh:ro" --workdir /qmesh node:26-alpine
           sh -c 'apk add python3 && PYTHONPATH=tests python3 -B -m e2e.languages.installed target/packages'
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ matrix.platform }}
           path: target/packages
           if-no-files-found: error
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: runner.os != 'Windows'
         with:
           name: release-files-${{ matrix.platform }}
