@@ -104,7 +104,8 @@ impl MeshBuilder {
         self
     }
 
-    /// Starts the nodes, and waits until all of them see each other, and the services that need no warm-up.
+    /// Starts the nodes, and waits until all of them see each other and each other's services. It does not wait for a
+    /// service's warm-up or for a slow store.
     ///
     /// # Panics
     /// Panics if a node fails to start, if the nodes do not converge within 20 seconds, or if there are more

@@ -79,7 +79,7 @@ impl Mesh {
     }
 
     /// Waits until the nodes see each other's services with entities. A node announces those only once it knows the
-    /// mesh, and a key that is used before then may move. A service that is still warming up is not awaited.
+    /// mesh, and a key that is used before then may move. A warm-up or a slow store is not awaited.
     pub(super) async fn agree_on_entity_services(&self) {
         let mut nodes = self.nodes();
         nodes.retain(|node| node.inner().endpoints().iter().any(|it| it.has_entities() && !it.is_ready()));

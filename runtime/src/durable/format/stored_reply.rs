@@ -119,7 +119,6 @@ mod tests {
         }
     }
 
-    /// The rest of `decode` is that of commit cc31c7e8, and skips the field.
     #[test]
     fn a_scope_is_the_second_field_of_a_value_and_of_a_failure() {
         for (result, at) in [(Ok(&b"\x64"[..]), 23), (Err(Failure::unknown(Reason::TooLarge, "large")), 22)] {
