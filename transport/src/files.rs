@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-pub use self::reading::{BYTES_MAX, decode, read, read_from, read_text};
+pub use self::reading::{BYTES_MAX, decode, lines, read, read_from, read_text};
 
 const DRAFT_PREFIX: &str = ".qmesh-draft-";
 /// A draft that has not changed for this long was left by a process that died.

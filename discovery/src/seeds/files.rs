@@ -100,7 +100,7 @@ fn log_skipped(path: &Path, error: &io::Error) {
 
 /// The addresses in `text`, one per line. Other lines are skipped.
 pub(super) fn addresses_in(text: &str) -> impl Iterator<Item = Address> {
-    text.lines().filter_map(|line| line.trim().parse().ok())
+    files::lines(text).filter_map(|line| line.trim().parse().ok())
 }
 
 #[cfg(all(test, unix))]
@@ -115,6 +115,8 @@ mod tests {
         let seeds = data.path().join("seeds");
         fs::write(&seeds, format!("\u{feff}{}", "quic://127.0.0.1:1\r\n".repeat(1000))).unwrap();
         assert_eq!(read_all(data.path()).unwrap().len(), 1000);
+        fs::write(&seeds, "quic://127.0.0.1:1\r".repeat(2)).unwrap();
+        assert_eq!(read_all(data.path()).unwrap().len(), 2);
         fs::write(&seeds, b"# M\xfcller\nquic://127.0.0.1:1\n").unwrap();
         assert!(matches!(read_all(data.path()), Err(SeedError::Files { path, .. }) if path == seeds));
     }

@@ -56,6 +56,11 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     Err(io::Error::new(ErrorKind::InvalidData, why))
 }
 
+/// Like [`str::lines`], but a carriage return alone also ends a line.
+pub fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().flat_map(|line| line.strip_suffix('\r').unwrap_or(line).split('\r'))
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::any;
@@ -81,6 +86,16 @@ mod tests {
                 assert_eq!(decode(&saved).unwrap(), text, "{saved:?}");
             }
         });
+    }
+
+    #[test]
+    fn every_line_end_gives_the_same_lines() {
+        for end in ["\n", "\r\n", "\r"] {
+            for text in ["one\n\nthree", "one\n\nthree\n"] {
+                let saved = text.replace('\n', end);
+                assert_eq!(Vec::from_iter(lines(&saved)), ["one", "", "three"], "{saved:?}");
+            }
+        }
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub(crate) fn private_key(text: &str) -> Option<PrivateKeyDer<'static>> {
 /// may follow its file's byte order mark, or a file whose last line has no end.
 fn aligned(text: &str) -> String {
     let separated = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");
-    separated.lines().flat_map(|line| [line.trim(), "\n"]).collect()
+    crate::files::lines(&separated).flat_map(|line| [line.trim(), "\n"]).collect()
 }
 
 #[cfg(test)]

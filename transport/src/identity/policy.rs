@@ -19,7 +19,7 @@ use super::{
     grant::{self, Grant},
     revocation::signed::{self, Verified},
 };
-use crate::NodeId;
+use crate::{NodeId, files};
 
 /// Maximum size of a signed policy in bytes, with its history. Larger ones are rejected.
 const SIGNED_POLICY_BYTES_MAX: usize = 768 * 1024;
@@ -219,7 +219,7 @@ impl Operator {
     /// # Errors
     /// The grant is damaged, or belongs to another key or CA.
     pub fn new(credentials: Credentials, grant: &str) -> Result<Self, PolicySignatureError> {
-        let lines = grant.split(['\n', '\r']).map(str::trim);
+        let lines = files::lines(grant).map(str::trim);
         let grant: String = lines.filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect();
         let grant = Grant::verified(&grant, credentials.mesh(), credentials.authorities())
             .map_err(PolicySignatureError::of)?;

@@ -40,7 +40,7 @@ fn read_node(directory: &Path, node: &str) -> Option<AddressFile> {
     let text = files::read_text(&path, files::BYTES_MAX).ok()?;
     let modified_at = fs::metadata(&path).and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
     let modified_at = modified_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let addresses = text.lines().filter_map(|line| line.trim().parse().ok());
+    let addresses = files::lines(&text).filter_map(|line| line.trim().parse().ok());
     let candidates = addresses.map(|address| Candidate { name: Some(node.to_owned()), address }).collect();
     Some(AddressFile { modified_at, candidates })
 }

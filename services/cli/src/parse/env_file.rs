@@ -1,8 +1,10 @@
 //! Parses a `.env` file. Errors quote nothing from it, since it holds secrets.
 
+use qmesh::files;
+
 /// Parses lines of the form `[export] NAME=VALUE`. A quoted value may span lines. Nothing is expanded.
 pub(crate) fn parse(text: &str) -> Result<Vec<(String, String)>, String> {
-    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let text = Vec::from_iter(files::lines(text)).join("\n");
     let mut variables = Vec::new();
     let mut rest = text.trim_start();
     while !rest.is_empty() {

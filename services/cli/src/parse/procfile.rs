@@ -1,5 +1,7 @@
 //! Parses a `Procfile`, and the numbers of copies of its programs.
 
+use qmesh::files;
+
 /// Maximum copies of one program, which is the distance between the ports of two programs.
 pub(crate) const COPIES_MAX: u16 = 100;
 
@@ -20,7 +22,7 @@ pub(crate) struct Copies {
 /// Parses lines of the form `NAME: COMMAND`.
 pub(crate) fn parse(text: &str) -> Result<Vec<Program>, String> {
     let mut programs = Vec::<Program>::new();
-    for (number, line) in (1_usize..).zip(text.lines().map(str::trim)) {
+    for (number, line) in (1_usize..).zip(files::lines(text).map(str::trim)) {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
@@ -70,6 +72,11 @@ mod tests {
     fn comments_blank_lines_and_carriage_returns_are_skipped() {
         let programs = parse("# all\r\n\r\nWeb_1:uvicorn app:app # here\r\n").unwrap();
         assert_eq!(programs, [Program { name: "web_1".into(), line: "uvicorn app:app # here".into() }]);
+    }
+
+    #[test]
+    fn a_carriage_return_alone_ends_a_line() {
+        assert_eq!(parse("web: a\rworker: b\r"), parse("web: a\nworker: b\n"));
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, Once},
 };
 
-use qmesh::Caller;
+use qmesh::{Caller, files};
 
 use super::{
     error::CallersError,
@@ -28,9 +28,8 @@ pub(super) struct Tokens {
 impl Tokens {
     /// Adds the tokens in `text`, and returns their number.
     pub(super) fn add(&mut self, text: &str) -> Result<usize, CallersError> {
-        let text = text.replace("\r\n", "\n");
         let before = self.len();
-        let lines = text.split(['\n', '\r']).map(str::trim).zip(1..);
+        let lines = files::lines(text).map(str::trim).zip(1..);
         for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
             self.add_line(line).map_err(|why| CallersError(format!("line {number}: {why}")))?;
         }

@@ -24,7 +24,7 @@ pub(super) fn choose_address(args: &mut NodeArgs) -> anyhow::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => read.with_context(|| format!("cannot read {}", path.display()))?,
     };
-    let stored = stored.lines().filter_map(|line| line.trim().parse::<Address>().ok());
+    let stored = files::lines(&stored).filter_map(|line| line.trim().parse::<Address>().ok());
     let seeds = args.hosting.seed.iter().flatten().cloned().chain(stored);
     let seeds: Vec<_> = seeds.filter(|seed| !seed.is_loopback()).collect();
     let Some(first) = seeds.first() else { return Ok(()) };
