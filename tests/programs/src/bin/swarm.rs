@@ -208,7 +208,8 @@ impl Totals {
         let mode = if options.operator { " --operator" } else { "" };
         bar.suspend(|| {
             eprintln!("seed {} failed:\n  {violations}", run.seed);
-            eprintln!("  to replay it: cargo run --release --bin swarm -- --replay {}{mode}", run.seed);
+            let swarm = "cargo run --release -p qmesh-test-programs --bin swarm";
+            eprintln!("  to replay it: {swarm} -- --replay {}{mode}", run.seed);
         });
     }
 

@@ -35,7 +35,7 @@ Runs three hosts of a mesh in network namespaces, and prints how long they take 
     hosts
 
 It needs root, `ip` (iproute2), `nft` (nftables), `unshare` and `mount` (util-linux), and the binary `qmesh` in its own
-folder: cargo build, then target/debug/hosts.";
+folder: cargo build --workspace, then target/debug/hosts.";
 
 #[tokio::main]
 async fn main() -> Result<()> {
