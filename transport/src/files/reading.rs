@@ -50,8 +50,8 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     if !is_malformed && !text.contains('\0') {
         return Ok(text.into_owned());
     }
-    let valid = text.split(['\0', char::REPLACEMENT_CHARACTER]).next().unwrap_or_default();
-    let line = valid.split('\n').count();
+    let up_to_error = text.split_inclusive(['\0', char::REPLACEMENT_CHARACTER]).next().unwrap_or_default();
+    let line = lines(up_to_error).count();
     let why = format!("it is not UTF-8 text in line {line}: save it as UTF-8");
     Err(io::Error::new(ErrorKind::InvalidData, why))
 }
@@ -102,6 +102,7 @@ mod tests {
     fn other_encodings_are_refused_with_the_line() {
         for (saved, line) in [
             (b"one\ncaf\xe9\n".to_vec(), 2),
+            (b"one\rtwo\r\xe9".to_vec(), 3),
             (utf16("name = 1\n", u16::to_le_bytes), 1),
             (utf16("name = 1\n", u16::to_be_bytes), 1),
             // UTF-32, half a surrogate pair, and half a unit.
