@@ -93,6 +93,16 @@ async fn a_joined_node_that_never_had_a_peer_is_alone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_seed_file_that_cannot_be_read_is_reported() {
+    let (mesh, data) = (TestMesh::new(), tempfile::tempdir().unwrap());
+    fs::write(data.path().join("seeds"), b"# caf\xe9\nmemory://inviter\n").unwrap();
+    let node = start_in(&mesh, "attic", data.path()).await;
+    let names_the_line = |event: &MeshEvent| matches!(event, MeshEvent::SeedSilent { why, .. } if why.contains("not UTF-8 text in line 1"));
+    watch::events_until(&mut node.events(), &[], names_the_line).await;
+    node.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn stored_peers_of_format_1_are_dialled_and_a_damaged_file_is_ignored() {
     let sample = include_str!("known_peers/format-1.json");
     for (stored, expected) in [(sample, &["attic", "cellar", "hall"][..]), (&sample[..40], &["attic"])] {

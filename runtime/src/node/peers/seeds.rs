@@ -69,7 +69,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
                     let addresses = addresses_of_round(addresses, offset, round);
                     contacted.extend(addresses.iter().map(Address::to_string));
                     for SeedResult { address, result } in contact_all(&node, &known, addresses).await {
-                        report(&node, source, &address.to_string(), result.as_ref().err());
+                        report(&node, is_configured(source), &address.to_string(), result.as_ref().err());
                         if let Ok(Contact::Known(id) | Contact::Dialled(id)) = result {
                             known.insert(address, id);
                         }
@@ -77,7 +77,9 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
                 }
                 Err(problem) => {
                     let seed = name_of(source);
-                    report(&node, source, &seed, Some(&problem));
+                    // Unlike a stale address in a file, a file that cannot be read needs the user.
+                    let is_file = matches!(source, SeedSource::Files(_));
+                    report(&node, is_configured(source) || is_file, &seed, Some(&problem));
                     contacted.insert(seed);
                 }
             }
@@ -207,17 +209,19 @@ impl UnresponsiveSeeds {
     }
 }
 
-/// Reports each change in whether a seed responds.
-fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&DialFailure>) {
+/// Whether the user has named the source's nodes. Files and multicast DNS routinely list nodes that are gone.
+const fn is_configured(source: &SeedSource) -> bool {
+    matches!(source, SeedSource::Addresses(_) | SeedSource::Dns { .. })
+}
+
+/// Reports each change in whether a seed responds. Of a seed that the user has not configured, it reports only a refusal.
+fn report(node: &NodeInner, is_configured: bool, seed: &str, problem: Option<&DialFailure>) {
     let Some(why) = problem else {
         if node.unresponsive_seeds().remove(seed) {
             node.events().emit(MeshEvent::SeedAnswers { address: seed.to_owned() });
         }
         return;
     };
-    // Report only configured seeds and refusals, because files and multicast DNS routinely list nodes that
-    // are gone.
-    let is_configured = matches!(source, SeedSource::Addresses(_) | SeedSource::Dns { .. });
     let is_refused = why.kind == DialFailureKind::Refused;
     // Two nodes that refuse each other also dial each other. Report that only once.
     let is_reported = is_refused && node.diagnostics().refused_peers.has_refused(seed);
