@@ -1,4 +1,4 @@
-"""Checks that testing one crate, and `cargo run`, reuse every dependency that `cargo test --workspace` has built.
+"""Checks that testing one crate, and `cargo build --workspace`, reuse every dependency that `cargo test --workspace` has built.
 
     unify.py [--write]
 
@@ -60,7 +60,7 @@ def differences() -> dict[Library, tuple[list[str], str]]:
     commands = [("test", "--package", package["name"]) for package in tested if any(target["test"] for target in package["targets"])]
     return {
         library: (unified[library], " ".join(command))
-        for command in [("build",), *commands]
+        for command in [("build", "--workspace"), *commands]
         for library, own in features(packages, *command).items()
         if own != unified[library]
     }
