@@ -53,10 +53,10 @@ pub mod server {
         call::{notes::AnswerMetadataError, pattern::RuleError},
         node::CallbackError,
         service::{
-            ChangeSignal, Job, JobResult, Readiness, WarmUp,
+            ChangeSignal, FactoryResult, Job, Readiness, WarmUp,
             access::authorize::{Decision, Verdict},
         },
-        supervisor::TaskGroup,
+        supervisor::{JobResult, TaskGroup},
         time::clock_watch::{ClockReading, ClockWatch},
     };
 }

@@ -24,7 +24,7 @@ pub use code::Code;
 pub use error_code::ErrorCode;
 pub use failure::{CallError, Failure, Outcome, Reason};
 #[cfg(not(feature = "node"))]
-pub use names::{Context, Receiver, Sender};
+pub use names::{Context, Later, Receiver, Sender};
 pub use reference::ParseRemoteError;
 #[cfg(feature = "node")]
 pub(crate) use reference::{CallbackId, KEY_BYTES_MAX, Reference, Referent};

@@ -58,6 +58,8 @@
 //! - A **service** is an actor with a bounded queue. A `&mut self` method runs exclusively; `&self` methods run concurrently.
 //!   Calls start in admission order. After a panic the factory builds a new state ([`RestartPolicy`]), and the queue survives.
 //! - A [`Context`] gives a handler the caller's identity, the deadline and the cancellation signal.
+//! - With [`Myself`], an actor works between calls: it sends itself messages, sets timers, and receives the results of
+//!   tasks. A method that returns [`Later`] answers in a later turn.
 //! - A [`Call`] is a builder until it is awaited. It waits for an instance, picks one by load, and retries when that is
 //!   safe. Within one node, arguments are moved instead of encoded.
 //! - A [`Failure`] has an [`Outcome`]: *not sent*, *not executed* or *unknown*.
@@ -168,7 +170,7 @@ pub use contract::{
     CallError, Cause, Code, ErrorCode, Failure, Outcome, ParseRemoteError, Reason, Remote, Status,
 };
 #[cfg(not(feature = "node"))]
-pub use contract::{Context, Receiver, Sender};
+pub use contract::{Context, Later, Receiver, Sender};
 pub use qmesh_macros::{Describe, service};
 /// The library behind [`Describe`], for types that implement its `JsonSchema` by hand.
 #[cfg(feature = "node")]
@@ -194,7 +196,7 @@ pub use crate::{
     config::{Config, ConfigError, Limits},
     handle::{Node, callback::Callback, node_ref::NodeRef},
     node::StartError,
-    service::{Context, Server, access::authorize::Rules},
+    service::{Context, Later, Myself, Pipe, ReplyTo, Server, Task, Timer, access::authorize::Rules, later},
     supervisor::RestartPolicy,
     telemetry::Telemetry,
     time::duration::HumanDuration,
@@ -244,9 +246,9 @@ pub mod __private {
         handle::callback::HasClient,
         report::is_internal,
         service::{
-            Answers, CallResult, Context, Contract, Fallible, FallibleStreaming, Form, Forms, Holder, Never,
-            Plain, Ports, Reply, Responder, Returns, Serve, Server, StreamForm, StreamForms, StreamReply,
-            StreamResult, Streaming, Unshared, Upload, form, misrouted, stream_form,
+            Answers, CallResult, Context, Contract, FactoryResult, Fallible, FallibleStreaming, Form, Forms,
+            Holder, Never, Plain, Ports, Reply, Responder, Returns, Serve, Server, StreamForm, StreamForms,
+            StreamReply, StreamResult, Streaming, Unshared, Upload, blocking, form, misrouted, stream_form,
         },
     };
     pub use qmesh_macros::{discard, lifetime_hint};

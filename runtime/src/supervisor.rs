@@ -6,13 +6,14 @@
 
 mod group;
 mod groups;
+mod job_result;
 mod looper;
 mod panics;
 mod policy;
 mod streak;
 mod tree;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, RpcReplyPort, SpawnErr, SupervisionEvent};
@@ -26,11 +27,15 @@ use crate::task::{self, Panic, Process};
 #[cfg(feature = "telemetry")]
 pub(crate) use group::Member;
 pub use group::TaskGroup;
-pub(crate) use looper::{Work, looper};
+pub use job_result::JobResult;
+pub(crate) use looper::{Work, looper, looper_with_errors};
 pub(crate) use policy::RestartHistory;
 pub use policy::RestartPolicy;
 pub use tree::{ActorInfo, ActorState};
 pub(crate) use tree::{ActorKind, ActorProbe, ActorReport, Tree};
+
+/// How long a child may take to stop before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Starts a child, the first time and after each failure.
 pub(crate) type Spawn =
@@ -72,8 +77,12 @@ pub(crate) struct SupervisorRef {
 #[derive(Debug)]
 pub(crate) enum Message {
     Start(ChildSpec, RpcReplyPort<Result<(), String>>),
-    Respawn { name: String, generation: u64 },
-    Stop(String, RpcReplyPort<()>),
+    Respawn {
+        name: String,
+        generation: u64,
+    },
+    /// The reply is the child, which has been told to stop.
+    Stop(String, RpcReplyPort<Option<ActorCell>>),
     Kill(String, RpcReplyPort<()>),
 }
 
@@ -166,10 +175,31 @@ impl SupervisorRef {
         }
     }
 
+    /// Starts a child, and waits until it reports to `started`, if that is set. After an error, the child is gone.
+    pub(crate) async fn start_and_await(
+        &self,
+        spec: ChildSpec,
+        started: Option<oneshot::Receiver<Result<(), String>>>,
+    ) -> Result<(), String> {
+        let name = spec.name.clone();
+        self.start(spec).await?;
+        let Some(started) = started else { return Ok(()) };
+        let result = started.await.unwrap_or_else(|_dropped| Err("the supervisor has stopped".to_owned()));
+        if result.is_err() {
+            self.kill(&name).await;
+        }
+        result
+    }
+
     /// Stops a child, if it exists, and waits until it has exited.
     pub(crate) async fn stop(&self, name: &str) {
-        // A failure needs no handling, because a stopped supervisor has no children.
-        drop(self.actor.call(|reply| Message::Stop(name.to_owned(), reply), None).await);
+        // A stopped supervisor has no children. The caller waits for the child, so that the supervisor never does.
+        if let Ok(ractor::rpc::CallResult::Success(Some(cell))) =
+            self.actor.call(|reply| Message::Stop(name.to_owned(), reply), None).await
+            && cell.wait(Some(STOP_TIMEOUT)).await.is_err()
+        {
+            cell.kill();
+        }
     }
 
     /// Kills a child without waiting for its handler, and removes it from the tree even if it has failed
@@ -190,7 +220,7 @@ impl SupervisorRef {
         self.end_without_waiting();
         // Wait for the killed supervisor, which stops on its next poll. The timeout matters only on a stalled
         // machine.
-        drop(self.actor.get_cell().wait(Some(std::time::Duration::from_secs(5))).await);
+        drop(self.actor.get_cell().wait(Some(Duration::from_secs(5))).await);
     }
 }
 
@@ -227,11 +257,10 @@ impl Actor for Supervisor {
             }
             Message::Respawn { name, generation } => state.respawn(&myself, &name, generation).await,
             Message::Stop(name, reply) => {
-                state.stop(&name).await;
-                drop(reply.send(()));
+                drop(reply.send(state.remove(&name).inspect(|cell| cell.stop(None))))
             }
             Message::Kill(name, reply) => {
-                state.kill(&name);
+                state.remove(&name).inspect(ActorCell::kill);
                 drop(reply.send(()));
             }
         }
@@ -297,24 +326,12 @@ impl State {
         }
     }
 
-    async fn stop(&mut self, name: &str) {
-        let Some(child) = self.children.remove(name) else { return };
-        if let Some(cell) = child.cell {
-            self.take_name(&cell);
-            // Kill the child if its handler does not finish in time.
-            if cell.stop_and_wait(None, Some(std::time::Duration::from_secs(1))).await.is_err() {
-                cell.kill();
-            }
-        }
+    /// Forgets a child. Returns its actor if it is running.
+    fn remove(&mut self, name: &str) -> Option<ActorCell> {
         self.tree.remove_subtree(&self.path_of(name));
-    }
-
-    fn kill(&mut self, name: &str) {
-        if let Some(cell) = self.children.remove(name).and_then(|child| child.cell) {
-            self.take_name(&cell);
-            cell.kill();
-        }
-        self.tree.remove_subtree(&self.path_of(name));
+        let cell = self.children.remove(name)?.cell?;
+        self.take_name(&cell);
+        Some(cell)
     }
 
     /// Forgets a run of a child, so that its later events cannot affect another child with the same name.

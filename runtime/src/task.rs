@@ -58,6 +58,7 @@ pub(crate) type Offloaded<R> = BoxFuture<'static, Option<R>>;
 pub(crate) struct Tasks {
     token: Mutex<CancellationToken>,
     on_panic: Option<OnPanic>,
+    executor: Executor,
 }
 
 /// Tasks whose results the application awaits. They are aborted when the node stops.
@@ -92,10 +93,15 @@ pub(crate) fn spawn_in(tasks: &Tasks, work: impl Future<Output = ()> + Send + 's
 /// Like [`spawn_in`], for work that is already boxed. Boxing gives all tasks one future type, so tokio's
 /// large task code is instantiated only once.
 pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
+    spawn_abortable_in(tasks, work);
+}
+
+/// Like [`spawn_boxed_in`], and returns a handle that drops the work.
+pub(crate) fn spawn_abortable_in(tasks: &Tasks, work: BoxFuture<'static, ()>) -> AbortHandle {
     let token = tasks.token.lock().clone();
     let on_panic = tasks.on_panic.clone();
     let work = Process::current().run(work);
-    drop(Executor::Ambient.start(async move {
+    let task = tasks.executor.start(async move {
         tokio::select! {
             biased;
             () = token.cancelled() => {}
@@ -105,7 +111,8 @@ pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
                 }
             }
         }
-    }));
+    });
+    task.abort_handle()
 }
 
 /// Runs a loop that moves bytes between a socket and a stream, in the same queue as the loops of sessions and
@@ -193,6 +200,13 @@ pub(crate) fn spawn_offloaded<R: Send + 'static>(work: impl FnOnce() -> R + Send
 // === impl Owned, Tasks, AwaitedTasks ===
 
 impl Owned {
+    /// Aborts the task, and waits until its future is dropped.
+    pub(crate) async fn stop(&mut self) {
+        self.0.abort();
+        // The panic hook has reported the panic of a destructor.
+        drop((&mut self.0).await);
+    }
+
     #[cfg(test)]
     pub(crate) fn is_finished(&self) -> bool {
         self.0.is_finished()
@@ -208,8 +222,8 @@ impl Drop for Owned {
 impl_debug!(Tasks);
 
 impl Tasks {
-    pub(crate) fn new(on_panic: OnPanic) -> Self {
-        Self { token: Mutex::default(), on_panic: Some(on_panic) }
+    pub(crate) fn new(on_panic: OnPanic, executor: Executor) -> Self {
+        Self { token: Mutex::default(), on_panic: Some(on_panic), executor }
     }
 
     /// Reports a panic that the owner of the group has caught itself.
@@ -222,7 +236,8 @@ impl Tasks {
 
     /// Creates a child group that is cancelled with this group.
     pub(crate) fn below(&self) -> Self {
-        Self { token: Mutex::new(self.token.lock().child_token()), on_panic: self.on_panic.clone() }
+        let token = Mutex::new(self.token.lock().child_token());
+        Self { token, on_panic: self.on_panic.clone(), executor: self.executor.clone() }
     }
 
     /// Drops all tasks of the group, and all tasks that are added later.

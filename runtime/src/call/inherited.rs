@@ -103,8 +103,28 @@ struct HandlerState {
     may_be_notable: bool,
     /// Whether the call has spans on this node.
     is_recorded: bool,
+    misuse: Option<Misuse>,
     /// The seed of the handler's [`late_trace`], or 0 until it is needed.
     late_seed: u32,
+}
+
+/// A request of a handler that cannot take effect. It fails the call, but does not cost the state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Misuse {
+    NotDurable,
+    NotExclusive,
+}
+
+impl Misuse {
+    pub(crate) const fn describe(self) -> &'static str {
+        match self {
+            Self::NotDurable => {
+                "reminders, rows and calls after a commit need a durable entity: add `.durable(store)` to the server, or set \
+                 a timer with `cx.myself(self).after`"
+            }
+            Self::NotExclusive => "a `&self` method commits nothing: take `&mut self`",
+        }
+    }
 }
 
 /// How far an [uncaught error](super::uncaught) has got in a handler.
@@ -162,6 +182,8 @@ pub(crate) enum HandlerEnd {
     Failed(Reason),
     /// The handler finished without a reply.
     Done,
+    /// The handler has returned, and its reply follows.
+    Deferred,
 }
 
 /// Nested calls time out early, so that the handler keeps `1 / REPLY_TIME_DIVISOR` of its remaining time to
@@ -248,6 +270,7 @@ impl HandlerState {
             has_new_notes: false,
             may_be_notable: false,
             is_recorded: false,
+            misuse: None,
             late_seed: 0,
         }
     }
@@ -317,11 +340,23 @@ impl Inherited {
         self.current.may_be_notable
     }
 
+    /// Whether the handler has returned a deferred reply.
+    #[inline]
+    pub(crate) const fn is_deferred(&self) -> bool {
+        matches!(self.current.ended, HandlerEnd::Deferred)
+    }
+
+    /// Lets the wait for a deferred reply count as the rest of the handler.
+    pub(crate) const fn resume(&mut self) {
+        self.current.ended = HandlerEnd::Dropped;
+    }
+
     /// How the handler has finished.
     pub(crate) fn finished(&self) -> Option<FinishedHandler<'_>> {
         // A value is only recorded for an observer.
         let how = match self.current.ended {
             HandlerEnd::Dropped | HandlerEnd::Done => HandlerEnd::Answered,
+            HandlerEnd::Deferred => return None,
             how => how,
         };
         Some(FinishedHandler {
@@ -492,6 +527,28 @@ pub(crate) fn answered(is_value: bool) {
     } else if read(|current| current.is_observed) == Some(true) {
         ended(HandlerEnd::Answered);
     }
+}
+
+/// Records that the current handler's reply follows later.
+#[cold]
+pub(crate) fn deferred() {
+    with_current(|current| current.ended = HandlerEnd::Deferred);
+}
+
+#[cold]
+pub(crate) fn set_misuse(misuse: Misuse) {
+    with_current(|current| current.misuse = Some(misuse));
+}
+
+/// The failure with which the current handler must respond, after a [`Misuse`].
+#[inline]
+pub(crate) fn misuse() -> Option<Failure> {
+    read(|current| current.misuse).flatten().map(misuse_failure)
+}
+
+#[cold]
+fn misuse_failure(misuse: Misuse) -> Failure {
+    Failure::unknown(Reason::BadReply, format!("the handler ran, but {}", misuse.describe()))
 }
 
 /// Records that the current handler cannot send its reply, and why.

@@ -32,7 +32,31 @@ pub struct Parameter {
     pub ty: &'static str,
 }
 
+/// The `output` of a job. No type is spelled with a space.
+const JOB_OUTPUT: &str = "no reply";
+
 // === impl Method ===
+
+impl Method {
+    /// Describes a private job like a one-way method.
+    pub(crate) const fn of_job(name: &'static str, exclusive: bool) -> Self {
+        let (idempotent, upload, download) = (false, false, false);
+        Self {
+            name,
+            parameters: &[],
+            output: JOB_OUTPUT,
+            idempotent,
+            one_way: true,
+            upload,
+            download,
+            exclusive,
+        }
+    }
+
+    pub(crate) fn is_job(&self) -> bool {
+        self.output == JOB_OUTPUT
+    }
+}
 
 impl fmt::Display for Method {
     /// The signature that caller and service must agree on.

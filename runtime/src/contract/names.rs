@@ -9,6 +9,12 @@ use std::{convert::Infallible, marker::PhantomData};
 #[derive(Debug)]
 pub struct Context(Infallible);
 
+/// The return type of a method that may answer after its handler has returned.
+///
+/// Its functions require the `node` feature.
+#[derive(Debug)]
+pub struct Later<T>(PhantomData<fn() -> T>);
+
 /// The sending end of a stream.
 ///
 /// Its methods require the `node` feature.

@@ -93,7 +93,7 @@ pub(super) type Index<S> = Box<dyn Fn(&S) -> Vec<String> + Send + Sync>;
 pub(super) struct Definition<S> {
     pub(super) store: Option<Arc<dyn Store>>,
     /// The jobs of reminders and schedules, by name.
-    pub(super) jobs: BTreeMap<String, NamedJob<S>>,
+    pub(super) jobs: BTreeMap<String, NamedJob>,
     pub(super) schedules: BTreeMap<String, Box<dyn Schedule>>,
     /// The conversions to the current version, by the version that they read.
     pub(super) migrations: BTreeMap<u32, Migration<S>>,

@@ -170,13 +170,12 @@ impl Once {
 
     /// Returns the replies to store, and reduces the result for an outbox. A one-way send has no result.
     pub(super) fn finish(
-        self,
+        &self,
         result: Option<&mut Result<RawReply, Failure>>,
+        keeping: Keeping,
         entity: &Entity,
         cx: &Context,
     ) -> Vec<StoredReply> {
-        let keeping =
-            entity.inner.lock().effects.as_ref().map(|effects| effects.response).unwrap_or_default();
         let now = entity.service.now();
         let store = |id: String, result, scope, retention| {
             let metadata = cx.head().labels.response_metadata().and_then(|buffer| buffer.copy());
@@ -188,10 +187,10 @@ impl Once {
             StoredReply { bytes: reply.encode(cx.key(), &id), id, expires: now + millis(retention) }
         };
         let whole = || result.as_deref().cloned().unwrap_or_else(|| Ok(acknowledgement(None)));
-        let of_node = self.ids.of_node.filter(|_| self.ids.stores_for_node);
-        let keyed = self.ids.keyed.into_iter().chain(of_node).filter(|_| !keeping.is_forgotten);
+        let of_node = self.ids.of_node.clone().filter(|_| self.ids.stores_for_node);
+        let keyed = self.ids.keyed.clone().into_iter().chain(of_node).filter(|_| !keeping.is_forgotten);
         let mut stored = Vec::from_iter(keyed.map(|id| store(id, whole(), keeping.scope, KEY_RETENTION)));
-        if let Some(id) = self.ids.delivered {
+        if let Some(id) = self.ids.delivered.clone() {
             let reduced = Ok(acknowledgement(result.as_deref()));
             result.into_iter().for_each(|result| result.clone_from(&reduced));
             if !keeping.is_forgotten {

@@ -106,7 +106,7 @@ impl RawServer {
 }
 
 impl Server<RawContract, RawState> {
-    /// Like [`index_each`](Self::index_each). `values` gets a state of the current version. This sets the
+    /// Like [`index_each`](Self::index_each). `values` gets a state of the current version. This adds a
     /// [`started`](Self::started) job, which [migrates](RawEntities::migrate) older ones.
     #[must_use]
     pub fn raw_index(
@@ -115,8 +115,10 @@ impl Server<RawContract, RawState> {
         values: impl Fn(&Bytes) -> Vec<String> + Send + Sync + 'static,
     ) -> Self {
         let index = Box::new(move |state: &RawState| state.get().map(&values).unwrap_or_default());
-        add_index(definition(&mut self), name, index);
-        self.started(migrate)
+        let definition = definition(&mut self);
+        let is_first = definition.indexes.is_empty();
+        add_index(definition, name, index);
+        if is_first { self.started(migrate) } else { self }
     }
 
     /// Like [`schedule`](Self::schedule). [`RawEntities::remind`] runs it, as the reminder `@NAME TIMES`.

@@ -65,7 +65,7 @@ struct Conflict {
 impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
     /// Keeps the state of each [entity](Self::per_key) or of a [singleton](Self::singleton) in a store.
     ///
-    /// After each `&mut self` call or job, the state commits together with the [reminders](crate::Context::remind)
+    /// After each `&mut self` call, job or [own turn](crate::Myself), the state commits together with the [reminders](crate::Context::remind)
     /// and [outgoing calls](crate::Call::after_commit) that the handler added. No reply or stream item leaves
     /// before that. The store fences earlier owners of the key, so all calls for a key are linearizable.
     ///
@@ -89,7 +89,7 @@ impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
     /// and its changes commit with the end of the reminder. After an error or a panic it runs again, with a
     /// backoff from 1 s to 5 min.
     #[must_use]
-    pub fn reminder(mut self, name: &str, job: impl for<'a> Job<'a, S> + 'static) -> Self {
+    pub fn reminder<Form>(mut self, name: &str, job: impl for<'a> Job<'a, S, Form>) -> Self {
         add_reminder(definition(&mut self), name, NamedJob::new(job));
         self
     }
@@ -98,9 +98,9 @@ impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
     /// that were missed run once. Each entity has the schedule from its first activation, so this suits a
     /// [singleton](Self::singleton).
     #[must_use]
-    pub fn schedule(mut self, schedule: impl Schedule, job: impl for<'a> Job<'a, S> + 'static) -> Self {
+    pub fn schedule<Form>(mut self, schedule: impl Schedule, job: impl for<'a> Job<'a, S, Form>) -> Self {
         let job = NamedJob::new(job);
-        add_schedule(definition(&mut self), job.name, Box::new(schedule), job);
+        add_schedule(definition(&mut self), job.name(), Box::new(schedule), job);
         self
     }
 
@@ -150,7 +150,7 @@ impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
     /// tombstone. The entity is activated again, and runs it before [`started`](Self::started) and any call, until it
     /// succeeds. An entity whose state is unreadable is removed without it.
     #[must_use]
-    pub fn deleted_by(self, job: impl for<'a> Job<'a, S> + 'static) -> Self {
+    pub fn deleted_by<Form>(self, job: impl for<'a> Job<'a, S, Form>) -> Self {
         self.reminder(DELETION, job)
     }
 
@@ -161,8 +161,11 @@ impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
     /// `None`, all stored responses count.
     #[must_use]
     pub fn response_scope(mut self, scope: impl Fn(&S) -> Option<String> + Send + Sync + 'static) -> Self {
-        durable_part(&mut self).scope_of =
-            Some(Box::new(move |state: &dyn Any| scope(state.downcast_ref()?)));
+        let durable = durable_part(&mut self);
+        if durable.scope_of.replace(Box::new(move |state: &dyn Any| scope(state.downcast_ref()?))).is_some() {
+            durable.definition.mistake =
+                Some("a state is in one scope: give `response_scope` once".to_owned());
+        }
         self
     }
 
@@ -190,7 +193,7 @@ pub(super) fn add_schedule<S>(
     definition: &mut Definition<S>,
     name: &str,
     schedule: Box<dyn Schedule>,
-    job: NamedJob<S>,
+    job: NamedJob,
 ) {
     let name = format!("{SCHEDULE_MARK}{name} {}", schedule.name());
     if definition.jobs.insert(name.clone(), job).is_some() {
@@ -214,7 +217,7 @@ pub(super) fn add_index<S>(
     }
 }
 
-pub(super) fn add_reminder<S>(definition: &mut Definition<S>, name: &str, job: NamedJob<S>) {
+pub(super) fn add_reminder<S>(definition: &mut Definition<S>, name: &str, job: NamedJob) {
     if name.is_empty() || name.contains(['/', SCHEDULE_MARK]) {
         definition.mistake = Some(format!("the reminder {name:?} needs a name without `/` and `@`"));
     } else if definition.jobs.insert(name.to_owned(), job).is_some() {
@@ -271,7 +274,7 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
     });
     slot.get_or_init(|| Arc::clone(&service));
     server.settings.on_queued = Some(idempotency::announce_queued(&service.read_ahead));
-    jobs::wrap(&service, server.lifecycle_mut());
+    jobs::wrap::<S>(&service, server.lifecycle_mut());
     server.start_with_store(host, status, around_entities(service, store, store_id, waker::wrap::<C>))
 }
 

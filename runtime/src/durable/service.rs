@@ -22,10 +22,7 @@ use super::{
     idempotency::{ScopeOf, read_ahead::ReadAhead},
     index::written::Written,
     store::{Action, Applied, StoreError, Table, Write},
-    turns::{
-        entity::Entity,
-        waker::{OwnCall, Waker},
-    },
+    turns::{entity::Entity, waker::Waker},
 };
 use crate::{
     call::{Failure, Outcome, Reason},
@@ -164,7 +161,7 @@ impl Service {
         let is_new = self.waking.lock().insert(Arc::clone(&key));
         let wake = is_new.then(|| Wake { key: Arc::clone(&key), waking: Arc::clone(&self.waking) });
         if let Some((waker, wake)) = self.waker.get().zip(wake) {
-            waker.push(&key, OwnCall::Wake(wake));
+            waker.push(&key, wake);
         }
         is_new
     }

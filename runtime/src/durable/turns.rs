@@ -2,6 +2,7 @@
 
 pub(super) mod activation;
 pub(super) mod context;
+mod deferred;
 pub(super) mod entity;
 pub(super) mod gated;
 pub(super) mod held;

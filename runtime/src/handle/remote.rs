@@ -14,7 +14,7 @@ use crate::{
     description::{Description, remotes},
     handle::{Node, node_ref::NodeRef},
     node::Target,
-    service::{Context, Contract},
+    service::{Context, Contract, Myself, Serve, ServiceCore},
 };
 
 impl<C> Remote<C> {
@@ -46,16 +46,28 @@ impl<C: ServiceClient> Remote<C> {
 }
 
 impl Context {
-    /// Returns a reference to the service instance, entity or callback that is serving this call.
-    ///
-    /// The reference stays valid across a restart after a panic, and across the passivation of an entity. `T`
-    /// should be the client of this service's contract: calls to any other method are *not executed*.
+    /// Like [`Myself::remote`], but the compiler does not check that `T` is a client of this service. If it is not, calls
+    /// through the reference are *not executed*.
     #[must_use]
     pub fn remote<T>(&self) -> Remote<T> {
-        let core = self.core();
-        let target = Target::here(&client::node_of(self.host()), core.callback);
-        Remote::new(target.reference(&core.name, core.entity().map(|key| &**key)))
+        reference_to(self.core())
     }
+}
+
+impl<S: 'static> Myself<S> {
+    /// Returns a reference to this service instance, entity or callback, which can be sent to other nodes. `T` is the client
+    /// of a contract that the state implements.
+    ///
+    /// Unlike this handle, the reference stays valid across a restart after a panic, and across the passivation of an entity.
+    #[must_use]
+    pub fn remote<T: ServiceClient<Contract: Serve<S>>>(&self) -> Remote<T> {
+        reference_to(self.core())
+    }
+}
+
+fn reference_to<T>(core: &ServiceCore) -> Remote<T> {
+    let target = Target::here(&client::node_of(&core.host), core.callback);
+    Remote::new(target.reference(&core.name, core.entity().map(|key| &**key)))
 }
 
 impl Node {

@@ -5,20 +5,20 @@ use tokio::task::JoinHandle;
 
 use crate::{
     handle::{Node, node_ref::NodeRef},
-    supervisor::TaskGroup,
+    supervisor::{JobResult, TaskGroup},
 };
 
 impl NodeRef {
-    /// Spawns the loop that `start` creates as the child `name` of the node. After a panic, the node reports it,
+    /// Spawns the loop that `start` creates as the child `name` of the node. After an error or a panic, the node reports it,
     /// and calls `start` again with [backoff](TaskGroup::supervise). Keep what must outlast a restart, such as a
     /// socket or a queue, in `start` rather than in its future.
     ///
-    /// The loop ends when it returns, when its handle is aborted, or when the node stops. Loops with the same name
+    /// The loop ends when it returns `()` or `Ok`, when its handle is aborted, or when the node stops. Loops with the same name
     /// share one row of `qmesh tree`, and `a/b` is shown below `a`.
     ///
     /// # Panics
     /// As [`spawn`](Self::spawn).
-    pub fn supervise<F: Future<Output = ()> + Send + 'static>(
+    pub fn supervise<F: Future<Output: JobResult> + Send + 'static>(
         &self,
         name: &str,
         start: impl FnMut() -> F + Send + 'static,
@@ -55,11 +55,11 @@ impl NodeRef {
 }
 
 impl Node {
-    /// Spawns a loop that restarts after a panic. See [`NodeRef::supervise`].
+    /// Spawns a loop that restarts after an error or a panic. See [`NodeRef::supervise`].
     ///
     /// # Panics
     /// As [`spawn`](Self::spawn).
-    pub fn supervise<F: Future<Output = ()> + Send + 'static>(
+    pub fn supervise<F: Future<Output: JobResult> + Send + 'static>(
         &self,
         name: &str,
         start: impl FnMut() -> F + Send + 'static,

@@ -95,6 +95,10 @@ limits! {
         "Queued and running calls per service";
     ServiceWaiting, "service.waiting", 16_384,
         "Calls per service that wait in their handlers, such as long polls";
+    BlockingHandlers, "service.blocking", 64,
+        "Blocking handlers per service that hold a thread";
+    OwnTurns, "actor.own_turns", 1_048_576,
+        "Pending messages, timers and pipes of a service or an entity";
     EntityQueue, "entity.queue", 1024,
         "Queued calls per entity";
     EntityCalls, "entity.calls", 65_536,

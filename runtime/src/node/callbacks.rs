@@ -88,7 +88,7 @@ impl NodeInner {
         server.check().map_err(|error| CallbackError::Start(error.to_string()))?;
         let (id, restart) = (CallbackId(random::secret()), server.restart());
         server.make_callback(id);
-        let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
+        let SpawnableService { endpoint, spawn, first_state } = server.start(Arc::<Self>::clone(self));
         let callback =
             self.add_callback(id, &endpoint).inspect_err(|_| endpoint.revoke(self.callback_gone()))?;
         let guard = CallbackGuard { id, node: Arc::clone(self), callback: Arc::clone(&callback) };
@@ -109,8 +109,13 @@ impl NodeInner {
         let (node, (started_tx, started)) = (Arc::clone(self), oneshot::channel());
         // Clean up in a task, because a guard may be dropped where nothing can be awaited or spawned.
         task::spawn_in(self.tasks(), async move {
-            // The send fails if the start was cancelled, in which case the guard is already dropped.
-            drop(started_tx.send(node.supervisor().start(spec).await));
+            // If the start was cancelled, the guard is already dropped.
+            let starting = node.supervisor().start_and_await(spec, first_state);
+            tokio::select! {
+                biased;
+                started = starting => drop(started_tx.send(started)),
+                () = callback.ended.cancelled() => {}
+            }
             node.remove_after_end(id, &callback).await;
         });
         match started.await {

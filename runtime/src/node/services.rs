@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use qmesh_discovery::{AnnounceError, NodeState, ServiceRecord};
 
 use crate::{
-    call::{Caller, Failure, Reason},
+    call::{Caller, Failure, Reason, inherited::Allowance},
     description::ProtobufOrigin,
     events::{EventLog, MeshEvent},
     limit::{Limit, Limiter},
@@ -275,7 +275,7 @@ impl NodeInner {
         let (name, record, restart) = (Arc::clone(server.name()), server.record(), server.restart());
         let (main, late_version) = (server.main(), server.version_slot());
         let policy = self.policy();
-        let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
+        let SpawnableService { endpoint, spawn, first_state } = server.start(Arc::<Self>::clone(self));
         let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
         let on_permanent_stop = move || {
             if let Some(node) = node.upgrade() {
@@ -308,7 +308,7 @@ impl NodeInner {
             // Reported before the actor starts, since the service may be ready soon after.
             self.report_ready(&name, false);
         }
-        self.parts.supervisor.start(spec).await.map_err(|why| {
+        self.parts.supervisor.start_and_await(spec, first_state).await.map_err(|why| {
             self.services.withdraw(&endpoint);
             ServiceStartError::Actor(why)
         })?;
@@ -332,6 +332,7 @@ impl NodeInner {
         let detail = format!("{} no longer serves {name}", self.name());
         endpoint.revoke(Failure::not_executed(Reason::Unavailable, detail));
         self.announce_removal(name);
+        endpoint.finish_exclusive_turns().await;
         self.parts.supervisor.stop(&format!("service/{name}")).await;
     }
 
@@ -464,6 +465,10 @@ impl Host for NodeInner {
 
     fn lockout(&self) -> Option<Failure> {
         Self::lockout(self)
+    }
+
+    fn allowance(&self) -> Allowance {
+        Allowance::of(self.config())
     }
 
     fn events(&self) -> &Arc<EventLog> {

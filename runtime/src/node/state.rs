@@ -212,7 +212,8 @@ impl NodeInner {
         let sockets = Mutex::new(std::mem::take(&mut parts.sockets));
         let epochs = Mutex::new(Epochs::new(parts.credentials.id()));
         let drain = Arc::new(Drain::new(parts.credentials.name()));
-        let tasks = Arc::new(Tasks::new(parts.tree.panics.recorder(parts.supervisor.path().to_owned())));
+        let on_panic = parts.tree.panics.recorder(parts.supervisor.path().to_owned());
+        let tasks = Arc::new(Tasks::new(on_panic, crate::task::Executor::Ambient));
         Self::from(NodeFields {
             limiters: Limiters::new(&parts.config.limit_settings()),
             history: History::new(parts.clock.now_ms()),

@@ -6,10 +6,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 use crate::{
-    call::{
-        Failure, LogSpan, Method, Reason,
-        inherited::{Handler, Inherited},
-    },
+    call::{Failure, LogSpan, Method, Reason, inherited::Inherited},
     service::{
         AnyCall, CallScope, Conditions, Contract, OneWays, ServiceCore,
         incoming::encoded_sends::EncodedSends, replies::reply::unanswered,
@@ -129,17 +126,8 @@ impl Batch {
     #[inline]
     pub(crate) fn begin(&self, envelope: &Envelope, inherited: &mut Inherited) -> Option<Sample> {
         let core = &self.scope.core;
-        let handler = envelope.method().map(|method| {
-            let (service, at) = (core.service_address(), core.address());
-            Handler {
-                contract: &core.contract.name,
-                method,
-                service,
-                at,
-                entity_id: core.entity_id(),
-                number: envelope.conditions.head.labels.edge().map_or(0, |edge| edge.start()),
-            }
-        });
+        let number = envelope.conditions.head.labels.edge().map_or(0, |edge| edge.start());
+        let handler = envelope.method().map(|method| core.handler(method, number));
         inherited.renew(handler, envelope.conditions.deadline, envelope.conditions.head.allowance);
         if self.may_be_observed() || !envelope.conditions.head.trace.is_undecided() {
             self.begin_observed(envelope, inherited);
@@ -202,11 +190,10 @@ impl Batch {
         Some(QueuedCall { key: envelope.conditions.head.labels.key(), ..call })
     }
 
-    /// Rebinds the batch's `scope` to `core`, if `core` belongs to an entity activation. Has no effect for
-    /// services without entities.
+    /// Rebinds the batch's `scope` to `core`, if `core` belongs to an entity or to a member of a pool.
     #[inline]
     pub(super) fn in_scope_of(self, core: &Arc<ServiceCore>) -> Self {
-        if core.activation.is_none() { self } else { self.move_to(core) }
+        if core.address() == core.service_address() { self } else { self.move_to(core) }
     }
 
     #[cold]

@@ -12,7 +12,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
 
 use crate::{
     events::{self, EventLog, MeshEvent},
@@ -37,6 +40,8 @@ pub(crate) struct BlockingCalls {
     service: Arc<str>,
     /// See [`Server::exclusive_timeout`](crate::Server::exclusive_timeout).
     pub(super) timeout: Option<Duration>,
+    /// One permit for each handler that may [hold a thread](crate::Context::blocking).
+    pub(super) threads: Semaphore,
     events: Arc<EventLog>,
     event_limit: RateLimit,
     /// Allocated for the first call.
@@ -74,12 +79,14 @@ impl BlockingCalls {
     pub(super) fn new(
         service: Arc<str>,
         timeout: Option<Duration>,
+        threads: usize,
         events: Arc<EventLog>,
         watchdogs: TaskGroup,
     ) -> Self {
         let event_limit = RateLimit::new(HANG_EVENTS, HANG_CHECK_EVERY);
         let (shards, watchdog, is_watched) = Default::default();
-        Self { service, timeout, events, event_limit, shards, watchdog, watchdogs, is_watched }
+        let threads = Semaphore::new(threads);
+        Self { service, timeout, threads, events, event_limit, shards, watchdog, watchdogs, is_watched }
     }
 
     pub(super) fn insert(self: &Arc<Self>, address: usize, key: Option<Arc<str>>, call: BlockingCall) {
@@ -105,6 +112,10 @@ impl BlockingCalls {
 
     pub(super) fn get(&self, address: usize) -> Option<BlockingCall> {
         self.shards().get(address % BLOCKING_SHARDS)?.0.lock().get(&address).map(|tracked| tracked.call)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.shards().iter().all(|shard| shard.0.lock().is_empty())
     }
 
     fn shards(&self) -> &[Shard] {
@@ -133,7 +144,7 @@ impl BlockingCalls {
         let (mut watchdog, mut hung) = (self.watchdog.lock(), Vec::new());
         // A call that the scan misses locks its shard afterwards, and so sees this.
         self.is_watched.store(false, Relaxed);
-        if self.shards().iter().all(|shard| shard.0.lock().is_empty()) {
+        if self.is_empty() {
             *watchdog = None;
             return false;
         }

@@ -3,22 +3,24 @@
 use std::{
     any::Any,
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{
-            AtomicBool,
-            Ordering::{Acquire, Release},
+            AtomicBool, AtomicU64,
+            Ordering::{Acquire, Relaxed, Release},
         },
     },
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     call::{
-        Caller, Cancel, Failure, LogSpan, Metadata, Method, inherited,
+        Caller, Cancel, Failure, Metadata, Method,
+        inherited::{self, Handler},
         key::CallKey,
         stream::{Receiver, Sender, stream_until},
     },
@@ -27,14 +29,17 @@ use crate::{
     events::{self, MeshEvent},
     opaque::Opaque,
     service::{
-        AnyContract, ChangeSignal, Described, Host, Mailbox, OneWays, Replies, StateChanges,
+        AnyContract, ChangeSignal, Described, Host, OneWays, Replies, StateChanges,
         access::authorize::{self, Decision, Policy},
         actor::ServiceMessage,
         blocking::{BlockingCall, BlockingCalls},
         deadlocks::graph::PermitQueue,
         dependencies::Dependencies,
+        entities::usage::Usage,
+        incarnation::Incarnation,
         keys::Keys,
         load::Shedder,
+        state::StateType,
     },
     task::{self, Tasks},
     telemetry::{
@@ -55,7 +60,6 @@ use crate::{
 /// share its retry budget, and fail when calls are nested too deeply. When the caller cancels the call, a
 /// `&self` handler is dropped together with its nested calls; a `&mut self` handler continues. Work in a
 /// spawned task inherits nothing.
-#[derive(Debug)]
 pub struct Context {
     pub(crate) scope: Arc<CallScope>,
     conditions: Conditions,
@@ -64,7 +68,14 @@ pub struct Context {
     pub(crate) started_at: Option<Instant>,
     /// Set if the history measures the call, which ends when this is replaced or dropped.
     pub(crate) sample: Option<Sample>,
+    /// The number of the [`Incarnation`] on whose state the handler runs.
+    incarnation: u64,
+    /// Set when the handler has returned a deferred reply.
+    deferred: Mutex<Option<Deferred>>,
 }
+
+/// Waits for a deferred reply, and responds with it.
+pub(crate) type Deferred = Box<dyn for<'a> FnOnce(&'a Context) -> BoxFuture<'a, ()> + Send>;
 
 /// The properties of a call other than its arguments.
 #[derive(Clone, Debug)]
@@ -105,7 +116,7 @@ pub(crate) struct ServiceFields {
     /// Set if the service is a callback.
     pub(crate) callback: Option<CallbackId>,
     pub(crate) host: Arc<dyn Host>,
-    pub(crate) policies: Vec<Policy>,
+    pub(crate) policies: Arc<[Policy]>,
     pub(super) dependencies: Dependencies,
     /// The description of a service without a Rust contract.
     pub(super) described: Option<Arc<Described>>,
@@ -130,12 +141,17 @@ pub(crate) struct ServiceFields {
     pub(crate) calls: Tasks,
     /// Tasks spawned by handlers. They are dropped when the service stops or restarts.
     pub(crate) tasks: Tasks,
-    /// The destination of messages for the current state.
-    pub(crate) actor: Mutex<Option<Mailbox>>,
+    /// The life of the current state.
+    pub(super) incarnation: Mutex<Option<Arc<Incarnation>>>,
+    /// The number of states so far.
+    pub(super) incarnations: AtomicU64,
+    pub(super) state_type: StateType,
+    /// See [`Limit::OwnTurns`](crate::limit::Limit::OwnTurns).
+    pub(super) own_turns_max: usize,
+    /// The service, if this is a member of its pool.
+    pub(super) pool: Option<Arc<ServiceCore>>,
     /// Whether this is an entity, or a service with entities.
     pub(super) has_entities: bool,
-    /// Whether the service has a `stopping` hook to run at shutdown.
-    pub(crate) has_stopping_hook: bool,
     /// Rate-limits the events for failed jobs.
     pub(crate) job_log: Arc<RateLimit>,
     /// The keys that this instance holds. Created by the first keyed call.
@@ -157,18 +173,21 @@ pub(super) struct EntityActivation {
     is_discarded: AtomicBool,
     /// Whether the entity has read its epoch.
     pub(super) uses_epoch: AtomicBool,
+    pub(super) usage: Weak<Usage>,
     /// What a durable entity has loaded.
     attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 impl Context {
-    pub(crate) const fn new(scope: Arc<CallScope>, queued_at: Instant) -> Self {
+    pub(crate) const fn new(scope: Arc<CallScope>, queued_at: Instant, incarnation: u64) -> Self {
         Self {
             scope,
             conditions: Conditions::one_way(Head::USUAL),
             queued_at,
             started_at: None,
             sample: None,
+            incarnation,
+            deferred: Mutex::new(None),
         }
     }
 
@@ -398,12 +417,13 @@ impl Context {
     /// Signals that `&self` methods may now return different results, so that live queries and other
     /// [watchers](crate::NodeRef::changes) read again. Call it after making the change.
     ///
-    /// A `&mut self` method signals a change automatically when it finishes. Call this in a `&self` method
-    /// that writes through a lock or to a database, and in a [job](crate::Server::every).
+    /// A `&mut self` method or [own turn](Self::myself) signals a change automatically when it finishes. Call this in a
+    /// `&self` method that writes through a lock or to a database, and in a [periodic job](crate::Server::every).
     pub fn changed(&self) {
         let core = &self.scope.core;
-        let is_signalled_on_return = inherited::handler()
-            .is_some_and(|handler| handler.at == core.address() && handler.method.exclusive);
+        let is_signalled_on_return = inherited::handler().is_some_and(|handler| {
+            handler.at == core.address() && handler.method.exclusive && !handler.method.is_job()
+        });
         if !is_signalled_on_return {
             core.changes.report_from_outside();
         }
@@ -420,13 +440,6 @@ impl Context {
     #[must_use]
     pub fn metadata(&self) -> &Metadata {
         self.conditions.head.labels.metadata().map_or(Metadata::NONE, |metadata| metadata)
-    }
-
-    /// Spawns a task that is dropped when the service stops or restarts. The task's calls inherit no
-    /// limits from this call. It logs within this call's span, like the handler, and with qmesh's `tracing` layer it
-    /// continues this call's trace for a minute.
-    pub fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        task::spawn_in(&self.scope.core.tasks, LogSpan::current().around(work));
     }
 
     /// The name under which the node serves this service.
@@ -464,6 +477,32 @@ impl Context {
         &self.conditions.head
     }
 
+    /// The life of the state on which the handler runs, unless that state has been dropped.
+    #[inline]
+    pub(super) fn incarnation(&self) -> Option<Arc<Incarnation>> {
+        self.core().incarnation.lock().as_ref().filter(|it| it.number == self.incarnation).cloned()
+    }
+
+    /// Keeps the call open after the handler has returned, until `answer` has finished.
+    pub(crate) fn defer(&self, answer: Deferred) {
+        *self.deferred.lock() = Some(answer);
+        inherited::deferred();
+    }
+
+    pub(crate) fn take_deferred(&self) -> Option<Deferred> {
+        self.deferred.lock().take()
+    }
+
+    /// The call's conditions without its head, which holds its key.
+    pub(super) fn deadline_and_cancellation(&self) -> Conditions {
+        Conditions { deadline: self.deadline(), cancel: self.conditions.cancel.clone(), head: Head::USUAL }
+    }
+
+    /// A new context for the next call of the same batch.
+    pub(super) fn for_next_call(&self) -> Self {
+        Self::new(Arc::clone(&self.scope), self.queued_at, self.incarnation)
+    }
+
     /// Reuses the context for the next call of the same channel.
     #[inline]
     pub(crate) fn renew(&mut self, conditions: Conditions, started_at: Option<Instant>) {
@@ -496,6 +535,11 @@ impl Conditions {
 }
 
 impl CallScope {
+    /// The scope of a factory, a job or an own turn, whose caller is this node itself.
+    pub(super) fn of_jobs(core: &Arc<ServiceCore>) -> Arc<Self> {
+        Arc::new(Self { caller: core.host.as_caller(), guest: None, core: Arc::clone(core), replies: None })
+    }
+
     /// Whether these calls may come from a pinned client, which relies on the order in which they start.
     pub(super) fn may_be_pinned(&self) -> bool {
         let remote = self.replies.as_ref().map(|replies| &replies.has_pinned_caller);
@@ -578,13 +622,28 @@ impl ServiceCore {
     }
 
     /// Creates the shared state for a new activation of an entity.
-    pub(super) fn of_entity(&self, key: &Arc<str>, epoch: u64) -> Self {
-        let (address, [is_discarded, uses_epoch]) = (self.address_of(key), [false; 2].map(AtomicBool::new));
-        let key = Arc::clone(key);
-        let (id, attachment) =
-            (xxh3_64_with_seed(key.as_bytes(), xxh3_64(self.name.as_bytes())), OnceLock::new());
-        let activation = EntityActivation { key, epoch, id, is_discarded, uses_epoch, attachment };
-        Self::from(ServiceFields {
+    pub(super) fn of_entity(&self, key: &Arc<str>, epoch: u64, usage: Weak<Usage>) -> Self {
+        let activation = EntityActivation {
+            key: Arc::clone(key),
+            epoch,
+            id: xxh3_64_with_seed(key.as_bytes(), xxh3_64(self.name.as_bytes())),
+            is_discarded: AtomicBool::new(false),
+            uses_epoch: AtomicBool::new(false),
+            usage,
+            attachment: OnceLock::new(),
+        };
+        Self::from(ServiceFields { activation: Some(activation), ..self.below(self.address_of(key)) })
+    }
+
+    /// Creates the shared state for a new state in this service's pool.
+    pub(super) fn of_member(self: &Arc<Self>, index: usize) -> Self {
+        let address = self.address_of(&index.to_string());
+        Self::from(ServiceFields { pool: Some(Arc::clone(self)), ..self.below(address) })
+    }
+
+    /// The fields of one of this service's several states.
+    fn below(&self, address: usize) -> ServiceFields {
+        ServiceFields {
             name: Arc::clone(&self.name),
             address,
             service_address: self.service_address,
@@ -592,9 +651,9 @@ impl ServiceCore {
             permits: Arc::clone(&self.permits),
             contract: self.contract,
             methods: self.methods,
-            callback: None,
+            callback: self.callback,
             host: Arc::clone(&self.host),
-            policies: Vec::new(),
+            policies: Arc::clone(&self.policies),
             dependencies: self.dependencies.clone(),
             described: self.described.clone(),
             field_names: Arc::clone(&self.field_names),
@@ -608,14 +667,53 @@ impl ServiceCore {
             blocking: Arc::clone(&self.blocking),
             calls: self.calls.below(),
             tasks: self.tasks.below(),
-            actor: Mutex::default(),
-            has_entities: true,
-            has_stopping_hook: false,
+            incarnation: Mutex::default(),
+            incarnations: AtomicU64::new(0),
+            state_type: self.state_type,
+            own_turns_max: self.own_turns_max,
+            pool: None,
+            has_entities: self.has_entities,
             job_log: Arc::clone(&self.job_log),
             keys: OnceLock::new(),
-            activation: Some(activation),
+            activation: None,
             changes: Arc::new(self.changes.of_entity()),
-        })
+        }
+    }
+
+    /// Whether this is one state of a [pool](crate::Server::pool).
+    #[inline]
+    pub(super) fn is_member(&self) -> bool {
+        self.pool.is_some()
+    }
+
+    /// The number of the current or the last incarnation.
+    #[inline]
+    pub(super) fn latest_incarnation(&self) -> u64 {
+        self.incarnations.load(Relaxed)
+    }
+
+    /// Drops the tasks that a state has spawned. An entity or a member of a pool has no later state.
+    pub(super) fn end_tasks_of_state(&self) {
+        if self.address == self.service_address { self.tasks.renew() } else { self.tasks.end() }
+    }
+
+    /// Identifies a handler of this service or entity to its nested calls.
+    #[inline]
+    pub(super) fn handler(&self, method: &'static Method, number: u64) -> Handler {
+        Handler {
+            contract: &self.contract.name,
+            method,
+            service: self.service_address,
+            at: self.address,
+            entity_id: self.entity_id(),
+            number,
+        }
+    }
+
+    /// Resolves when this is an entity whose calls have delayed its move for too long. Cancel safe.
+    pub(super) async fn overstays(&self) {
+        let usage = self.activation.as_ref().and_then(|activation| activation.usage.upgrade());
+        task::or_never(usage.as_deref().map(Usage::overstays)).await;
     }
 
     /// The entity's key, if this is an entity.
@@ -654,8 +752,8 @@ impl ServiceCore {
     /// Like [`discard`](Self::discard), but an idle entity does not wait for its next call.
     pub(crate) fn discard_now(&self) {
         self.discard();
-        let actor = self.actor.lock().clone();
-        let _is_active = actor.is_some_and(|actor| actor.cast(ServiceMessage::Work));
+        let incarnation = self.incarnation.lock().clone();
+        let _is_active = incarnation.is_some_and(|it| it.actor.cast(ServiceMessage::Work));
     }
 
     /// Whether this is an entity whose state is marked to be discarded.
@@ -682,5 +780,7 @@ impl Drop for BlockingGuard<'_> {
         self.0.blocking.remove(self.0.address());
     }
 }
+
+impl_debug!(Context, it => { scope: it.scope, conditions: it.conditions });
 
 impl_debug!(ServiceFields, it => it.name);

@@ -30,7 +30,7 @@ impl ServiceCore {
 
     /// Counts the call of a handler that has failed.
     pub(super) fn count_failure(&self, FinishedHandler { method, notes, .. }: &FinishedHandler<'_>) {
-        let number = self.methods.iter().position(|known| known.name == method.name);
+        let number = self.methods.iter().position(|known| known.name == method.name && !method.is_job());
         match number.and_then(|number| self.history.get(number)) {
             // Without notes, the node has not looked for a code.
             Some(series) if notes.is_none_or(|notes| notes.blames_request) => series.add_failure(),

@@ -12,7 +12,7 @@ use futures_util::{
 use qmesh_transport::NodeId;
 use tokio::{
     sync::oneshot,
-    time::{Instant, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use crate::{
@@ -42,6 +42,10 @@ use crate::{
     },
     wire::{frame::FrameError, key_messages::Takeovers},
 };
+
+/// How long a `&mut self` turn may go on after its service was stopped, and how often that is checked.
+const LAST_TURN_TIME: Duration = Duration::from_secs(1);
+const LAST_TURN_CHECK: Duration = Duration::from_millis(5);
 
 /// A service on this node.
 #[derive(Debug)]
@@ -470,22 +474,30 @@ impl Endpoint {
         })
     }
 
-    /// Runs the service's `stopping` hook, if any. No call runs afterwards.
+    /// Runs the service's last messages and its `stopping` jobs. No call runs afterwards.
     pub(crate) fn finish(&self) -> BoxFuture<'static, ()> {
         let (stopped, stopped_receiver) = oneshot::channel();
-        if self.core.has_stopping_hook && !self.inbox.send_to_actor(ServiceMessage::Stop(stopped)) {
+        if !self.inbox.send_to_actor(ServiceMessage::Stop(stopped)) {
             // The service has not started yet, so its hook cannot run. Close the service, because changes
             // made by later calls would never be saved.
             self.close(&format!("{} has stopped", self.core.host.name()));
         }
         let store = self.store.clone();
         Box::pin(async move {
-            // This resolves at once if there is no hook to run, because the sender is then dropped.
+            // This resolves at once if the service has not started, because the sender is then dropped.
             drop(stopped_receiver.await);
             if let Some(store) = store {
                 store.health.stop().await;
             }
         })
+    }
+
+    /// Gives the running `&mut self` turns of a closed service time to finish, before its state is dropped.
+    pub(crate) async fn finish_exclusive_turns(&self) {
+        let end = Instant::now() + LAST_TURN_TIME;
+        while !self.has_entities() && !self.core.blocking.is_empty() && Instant::now() < end {
+            sleep(LAST_TURN_CHECK).await;
+        }
     }
 
     /// Rejects all queued and future calls. Running handlers continue.

@@ -29,23 +29,24 @@ mod gate;
 mod history;
 mod manager;
 mod passivations;
+pub(super) mod usage;
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_transport::NodeId;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::activations::{ActivationStatus, Activations, Unsaved};
-use self::{gate::Gate, manager::EntityManager};
+use self::{gate::Gate, manager::EntityManager, usage::UnusedEntities};
 use crate::{
     call::{Failure, Metadata, key::KeyHold},
     limit::Limiter,
     service::{
         CallScope, Inbox, Mailbox, Recipient, ServiceCore, StoreStatus, WarmUp,
-        actor::{AnyState, ServiceMessage},
+        actor::{ServiceMessage, factory::StateDefinition},
         keys::HeldKey,
-        lifecycle::{Factory, Lifecycle, warm_up::WarmUpHook},
+        lifecycle::warm_up::WarmUpHook,
     },
     supervisor::{RestartPolicy, Work},
     wire::key_messages::Takeovers,
@@ -66,12 +67,6 @@ pub(crate) struct EntitySettings {
     pub(crate) is_singleton: bool,
 }
 
-/// The factory and the lifecycle jobs of an entity's state.
-pub(crate) struct EntityDefinition {
-    pub(crate) factory: Factory<AnyState>,
-    pub(crate) lifecycle: Lifecycle<AnyState>,
-}
-
 /// Sees the key, the caller and the metadata of a `&mut self` call that enters an entity's queue. The call keeps
 /// the result until it ends.
 pub(crate) type OnQueued = Arc<dyn Fn(&Arc<str>, &CallScope, &Metadata) -> Option<KeyHold> + Send + Sync>;
@@ -81,7 +76,7 @@ pub(crate) struct ManagerParts {
     pub(crate) core: Arc<ServiceCore>,
     /// The queue of the service.
     pub(crate) inbox: Arc<Inbox>,
-    pub(crate) definition: Arc<EntityDefinition>,
+    pub(crate) definition: Arc<StateDefinition>,
     pub(crate) settings: EntitySettings,
     pub(crate) warm_up: Option<WarmUpHook>,
     pub(crate) on_queued: Option<OnQueued>,
@@ -115,21 +110,18 @@ enum Event {
 #[derive(Debug)]
 struct ManagerSignals {
     events: mpsc::Sender<Event>,
-    /// Wakes the manager when it has work to do.
-    called: Notify,
     /// Blocks the entities while their state may be stale.
     gate: Gate,
-    /// The keys of entities that are waiting to stop and whose last calls have finished.
-    unused: Mutex<Vec<Arc<str>>>,
+    unused: Arc<UnusedEntities>,
     /// Notified when the last entity has stopped during shutdown.
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-impl EntityDefinition {
-    /// Whether the entity has a `started` or `stopping` hook, and so is assumed to keep its state in a store.
+impl StateDefinition {
+    /// Whether the entity has an async factory, or a `started` or `stopping` job, and so is assumed to keep its state in a store.
     /// Any other entity may have its only copy in memory, so it reloads only if it was certainly active elsewhere.
-    const fn has_store(&self) -> bool {
-        self.lifecycle.started.is_some() || self.lifecycle.stopping.is_some()
+    fn has_store(&self) -> bool {
+        self.may_wait_at_start() || !self.lifecycle.stopping.is_empty()
     }
 }
 
@@ -146,8 +138,8 @@ pub(crate) fn manage(parts: Arc<ManagerParts>) -> Work {
         // instance will own.
         core.keys().wait_for_mesh().await;
         let (sender, events) = mpsc::channel(manager::EVENTS);
-        let (called, gate, unused, stop) = Default::default();
-        let signals = Arc::new(ManagerSignals { events: sender, called, gate, unused, stop });
+        let (gate, unused, stop) = Default::default();
+        let signals = Arc::new(ManagerSignals { events: sender, gate, unused, stop });
         let recipient: Arc<dyn Recipient> = Arc::<ManagerSignals>::clone(&signals);
         parts.inbox.attach(Mailbox::Recipient(Arc::downgrade(&recipient)));
         core.host.set_ready(&core, true)?;
@@ -156,16 +148,14 @@ pub(crate) fn manage(parts: Arc<ManagerParts>) -> Work {
     })
 }
 
-// === impl ManagerSignals, EntityDefinition ===
+// === impl ManagerSignals ===
 
 impl Recipient for ManagerSignals {
     fn take(self: Arc<Self>, message: ServiceMessage) -> bool {
         if let ServiceMessage::Stop(stopped) = message {
             *self.stop.lock() = Some(stopped);
         }
-        self.called.notify_one();
+        self.unused.called.notify_one();
         true
     }
 }
-
-impl_debug!(EntityDefinition);

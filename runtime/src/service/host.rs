@@ -3,7 +3,7 @@
 use std::{any::Any, fmt, sync::Arc};
 
 use crate::{
-    call::{Caller, Failure},
+    call::{Caller, Failure, inherited::Allowance},
     events::EventLog,
     limit::{Limit, Limiter},
     policy::in_force::InForce,
@@ -29,6 +29,8 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     fn is_instance(&self, caller: &Caller, service: &str) -> bool;
     /// The failure of every call, while the node lacks its policy or revocations.
     fn lockout(&self) -> Option<Failure>;
+    /// The hops and retries with which a new chain of calls starts.
+    fn allowance(&self) -> Allowance;
     fn events(&self) -> &Arc<EventLog>;
     fn limiter(&self, limit: Limit) -> Limiter;
     fn tree(&self) -> &Tree;

@@ -1,6 +1,6 @@
 //! The bounded queue in front of a service's actor.
 //!
-//! ractor's own queues are unbounded, so calls wait here instead. The actor gets a single "there is work"
+//! The actor gets a single "there is work"
 //! message, for which it takes one [`Batch`] of calls. A call enters the queue only after it has acquired one
 //! of the inbox's slots. The queue survives restarts, so a restart loses no call that has not started.
 //!
@@ -315,6 +315,15 @@ impl Inbox {
         // Clear the current batch: its calls have finished or are back in the queue.
         queue.current_queued_at = None;
         queue.current_batch = None;
+        if !queue.waiting.is_empty() {
+            queue.notify_actor();
+        }
+    }
+
+    /// Notifies the actor of the next call even if it has been notified before. A pool then wakes another member.
+    pub(super) fn notify_again(&self) {
+        let mut queue = self.queue.lock();
+        queue.is_actor_notified = false;
         if !queue.waiting.is_empty() {
             queue.notify_actor();
         }

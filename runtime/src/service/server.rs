@@ -18,15 +18,17 @@ use crate::{
     layer::{CallLayer, LayerSide, Layers},
     report::inspected::{FINDINGS, INSPECT, Inspection},
     service::{
-        AnyContract, Described, Serve,
+        AnyContract, Context, Described, Serve,
         access::authorize::{Decision, Rules},
-        actor::AnyState,
+        actor::factory::{Factory, FactoryResult, StateDefinition},
         host::Host,
+        job::{Job, NamedJob},
         lifecycle::{
-            Factory, Job, Lifecycle, NamedJob,
+            Lifecycle,
             hand_over::HandOver,
             warm_up::{WarmUp, WarmUpHook},
         },
+        state::StateType,
     },
     supervisor::RestartPolicy,
 };
@@ -38,7 +40,7 @@ use crate::{
 pub struct Server<C, S> {
     pub(crate) settings: Settings,
     factory: Factory<S>,
-    lifecycle: Lifecycle<S>,
+    lifecycle: Lifecycle,
     /// Starts the service. A durable service replaces this function.
     spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService,
     contract: PhantomData<fn() -> C>,
@@ -47,7 +49,7 @@ pub struct Server<C, S> {
 impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// Creates a server whose state is built by `factory`, at startup and after every panic.
     pub fn new(factory: impl Fn() -> S + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |_no_key| Ok(factory())), Placement::PerInstance)
+        Self::of(Factory::Plain(Box::new(move |_no_key| Ok(factory()))), Placement::PerInstance)
     }
 
     /// Like [`new`](Self::new), but with a factory that can fail, for example because it opens a database.
@@ -57,7 +59,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// panic, that counts as another failure of the service, and the [restart policy](Self::restart) applies.
     pub fn try_new<E: fmt::Display>(factory: impl Fn() -> Result<S, E> + Send + Sync + 'static) -> Self {
         Self::of(
-            Arc::new(move |_no_key| factory().map_err(|error| format!("{error:#}"))),
+            Factory::Plain(Box::new(move |_no_key| factory().map_err(|error| format!("{error:#}")))),
             Placement::PerInstance,
         )
     }
@@ -99,7 +101,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// # }
     /// ```
     pub fn per_key(factory: impl Fn(&str) -> S + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |key| Ok(factory(key))), Placement::PerKey)
+        Self::of(Factory::Plain(Box::new(move |key| Ok(factory(key)))), Placement::PerKey)
     }
 
     /// Creates a server with one [entity](Self::per_key) in the whole mesh. It runs without being called, on
@@ -108,7 +110,36 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// During a partition or a process pause, it may run twice. If it is [`durable`](Self::durable), only one
     /// of the two can commit.
     pub fn singleton(factory: impl Fn() -> S + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |_no_key| Ok(factory())), Placement::Singleton)
+        Self::of(Factory::Plain(Box::new(move |_no_key| Ok(factory()))), Placement::Singleton)
+    }
+
+    /// Like [`new`](Self::new), with a factory that can wait and fail, so that a connection is a plain field of the state.
+    /// It is an async closure or function, which is cloned for each start: `async move |cx| Ok(…)`.
+    ///
+    /// The node starts without waiting for it, and the service is in the directory once it has a state. After an error, the
+    /// factory runs again under the [restart policy](Self::restart). Callers that find no other instance get that error.
+    pub fn new_async<F>(factory: impl FnOnce(Context) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = FactoryResult<S>> + Send + 'static,
+    {
+        Self::of(Factory::of_async(factory), Placement::PerInstance)
+    }
+
+    /// Like [`per_key`](Self::per_key), with a factory as for [`new_async`](Self::new_async). Its context has the
+    /// [key](Context::key). As with a [`started`](Self::started) job, the entity is assumed to load its state from a store.
+    pub fn per_key_async<F>(factory: impl FnOnce(Context) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = FactoryResult<S>> + Send + 'static,
+    {
+        Self::of(Factory::of_async(factory), Placement::PerKey)
+    }
+
+    /// Like [`singleton`](Self::singleton), with a factory as for [`per_key_async`](Self::per_key_async).
+    pub fn singleton_async<F>(factory: impl FnOnce(Context) -> F + Clone + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = FactoryResult<S>> + Send + 'static,
+    {
+        Self::of(Factory::of_async(factory), Placement::Singleton)
     }
 
     fn of(factory: Factory<S>, placement: Placement) -> Self {
@@ -116,7 +147,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         Self {
             settings,
             factory,
-            lifecycle: Lifecycle::NONE,
+            lifecycle: Lifecycle::default(),
             spawnable: Self::spawnable,
             contract: PhantomData,
         }
@@ -127,9 +158,9 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     }
 
     fn erase(self) -> Definition {
-        let (factory, lifecycle) =
-            (AnyState::factory::<C, S>(self.factory), AnyState::lifecycle::<C, S>(self.lifecycle));
-        Definition { settings: self.settings, factory, lifecycle }
+        let state =
+            StateDefinition { factory: self.factory.erase::<C>(), lifecycle: Arc::new(self.lifecycle) };
+        Definition { settings: self.settings, state, state_type: StateType::of::<S, C::State>() }
     }
 
     /// Sets the server's methods from a description, and its codecs.
@@ -225,7 +256,18 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// Sets how many `&self` calls may wait in their handlers in addition to the [queue](Self::queue), so that
+    /// Gives the service `size` states behind its queue (default: one). Each call goes to an idle state and has it to itself,
+    /// so calls run in parallel, and in no particular order.
+    ///
+    /// Each state has its own warm-up, jobs and timers, and a panic loses only that state. With [entities](Self::per_key), or
+    /// with a size outside 1 to 1,024, the node does not start.
+    #[must_use]
+    pub const fn pool(mut self, size: usize) -> Self {
+        self.settings.pool = Some(size);
+        self
+    }
+
+    /// Sets how many calls may wait in their handlers or for a [deferred reply](crate::later), in addition to the [queue](Self::queue), so that
     /// long polls do not fill it. The default is 16,384, or 0 if the queue is set. Entities need no such limit:
     /// their running calls never count against their queues.
     #[must_use]
@@ -301,7 +343,9 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// CLI clients of the drained node keep reaching this instance, so that it can serve or redirect them.
     #[must_use]
     pub fn hands_over(mut self, remaining: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
-        self.settings.hand_over = Some(HandOver(Box::new(remaining)));
+        let added = HandOver(Box::new(remaining));
+        self.settings.hand_over =
+            self.settings.hand_over.take().into_iter().chain([added]).reduce(HandOver::and);
         self
     }
 
@@ -353,7 +397,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// Sets a warm-up that prepares the service before it accepts calls, for example by filling a cache that
+    /// Adds a warm-up that prepares the service before it accepts calls, for example by filling a cache that
     /// the state shares.
     ///
     /// The service is not in the directory until the future resolves. Callers use other endpoints, or wait as
@@ -374,17 +418,19 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.settings.warm_up = Some(WarmUpHook::new(warm_up));
+        let added = WarmUpHook::new(warm_up);
+        self.settings.warm_up =
+            self.settings.warm_up.take().into_iter().chain([added]).reduce(WarmUpHook::then);
         self
     }
 
-    /// Sets a job that runs on the state at startup, before the service accepts calls, for example to load
+    /// Adds a job that runs on the state at startup, before the service accepts calls, for example to load
     /// saved state. It runs after the [warm-up](Self::ready_when), if any, and again after each restart. The
     /// service is not in the directory until the job finishes. An error or a panic counts as a failure of the
     /// service.
     ///
-    /// A job has exclusive access to the state, like a `&mut self` call. It is either an `async fn` of the
-    /// service, which need not be part of the contract, or an async closure with annotated parameter types.
+    /// A [`Job`] is a function of the state that need not be part of the contract. Several jobs or warm-ups run in the
+    /// order in which they were added.
     ///
     /// ```
     /// # use qmesh::prelude::*;
@@ -420,8 +466,8 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     ///     .stopping(Pad::save);
     /// ```
     #[must_use]
-    pub fn started(mut self, job: impl for<'a> Job<'a, S> + 'static) -> Self {
-        self.lifecycle.started = Some(NamedJob::new(job));
+    pub fn started<Form>(mut self, job: impl for<'a> Job<'a, S, Form>) -> Self {
+        self.lifecycle.started.push(NamedJob::new(job));
         self
     }
 
@@ -429,21 +475,27 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// `period` after startup, and then `period` after each run finishes. Each job has its own period. If a
     /// job fails, [`MeshEvent::JobFailed`](crate::diagnostics::MeshEvent::JobFailed) reports it, and the
     /// service keeps its state. A panic restarts the service. With a period of zero, the node does not start.
+    ///
+    /// A job that takes `&self` runs beside `&self` calls. One that takes `&mut self` waits for them, and later calls wait
+    /// for it. For a fixed rate, see [`Myself::interval`](crate::Myself::interval).
     #[must_use]
-    pub fn every(mut self, period: Duration, job: impl for<'a> Job<'a, S> + 'static) -> Self {
+    pub fn every<Form>(mut self, period: Duration, job: impl for<'a> Job<'a, S, Form>) -> Self {
         self.lifecycle.intervals.push((period, NamedJob::new(job)));
         self
     }
 
-    /// Sets a job that runs on the state after the last call when the node [shuts
+    /// Adds a job that runs on the state after the last call when the node [shuts
     /// down](crate::Node::shutdown), for example to save the state. The node waits for the job until its
     /// [`drain_timeout`](crate::Config::drain_timeout) has passed, and for at least two seconds.
     ///
     /// The job does not run if the node is dropped or killed, or when the service restarts after a panic. To
     /// limit data loss in those cases, also save periodically.
+    ///
+    /// Several jobs run in the order in which they were added. If one fails, an entity stays active and later runs all of
+    /// them again. Any other service goes on with the next.
     #[must_use]
-    pub fn stopping(mut self, job: impl for<'a> Job<'a, S> + 'static) -> Self {
-        self.lifecycle.stopping = Some(NamedJob::new(job));
+    pub fn stopping<Form>(mut self, job: impl for<'a> Job<'a, S, Form>) -> Self {
+        self.lifecycle.stopping.push(NamedJob::new(job));
         self
     }
 
@@ -563,7 +615,7 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
     }
 
     fn job_without_period(&self) -> Option<&'static str> {
-        self.lifecycle.intervals.iter().find(|(period, _)| period.is_zero()).map(|(_, job)| job.name)
+        self.lifecycle.intervals.iter().find(|(period, _)| period.is_zero()).map(|(_, job)| job.name())
     }
 
     fn start(self: Box<Self>, host: Arc<dyn Host>) -> SpawnableService {

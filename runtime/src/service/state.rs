@@ -4,6 +4,8 @@
 //! `&mut self`, only one call uses the state at a time, and it may contain values that are not `Sync`, such
 //! as a database connection or a `RefCell`.
 
+use std::any::TypeId;
+
 use sync_wrapper::SyncWrapper;
 
 /// A container for a state of type `S`. `#[qmesh::service]` chooses the implementation.
@@ -16,6 +18,21 @@ pub trait Holder<S>: Send + Sync + 'static {
 
 /// Holds the state of a contract whose methods all take `&mut self`. The state need not be `Sync`.
 pub struct Unshared<S>(SyncWrapper<S>);
+
+/// The type of a service's state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StateType {
+    pub(super) id: TypeId,
+    /// Whether `&self` calls share the state, so that it is `Sync`.
+    pub(super) is_shared: bool,
+}
+
+impl StateType {
+    /// `Held` is the type in which the actor holds the state `S`.
+    pub(super) fn of<S: 'static, Held: 'static>() -> Self {
+        Self { id: TypeId::of::<S>(), is_shared: TypeId::of::<Held>() == TypeId::of::<S>() }
+    }
+}
 
 // === impl Holder, Unshared ===
 

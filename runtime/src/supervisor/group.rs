@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::{
+    job_result::JobResult,
     panics::PanicLog,
     policy::{RestartHistory, RestartPolicy},
     streak::FailureStreak,
@@ -80,16 +81,16 @@ impl TaskGroup {
         self.run_boxed(Box::pin(work))
     }
 
-    /// Runs the loop that `start` creates until it returns, and creates another after each panic. The delay before a
+    /// Runs the loop that `start` creates until it returns, and creates another after each error or panic. The delay before a
     /// restart doubles from 50 ms to at most 5 s, and there is no limit on restarts.
     ///
     /// # Cancel safety
     /// Dropping the future drops the loop.
-    pub fn supervise<'a, F: Future<Output = ()> + Send + 'a>(
+    pub fn supervise<'a, F: Future<Output: JobResult> + Send + 'a>(
         &self,
         mut start: impl FnMut() -> F + Send + 'a,
     ) -> BoxFuture<'a, ()> {
-        self.supervise_boxed(Box::new(move || start().boxed()))
+        self.supervise_boxed(Box::new(move || start().map(JobResult::into_result).boxed()))
     }
 
     /// Reports the failure of something that a loop restarts itself, such as a child process. The row shows
@@ -120,15 +121,22 @@ impl TaskGroup {
 
     fn supervise_boxed<'a>(
         &self,
-        mut start: Box<dyn FnMut() -> BoxFuture<'a, ()> + Send + 'a>,
+        mut start: Box<dyn FnMut() -> BoxFuture<'a, Result<(), String>> + Send + 'a>,
     ) -> BoxFuture<'a, ()> {
         self.0.status.lock().has_loops = true;
         let mut member = Member::join(self);
         Box::pin(async move {
             let policy = RestartPolicy::forever();
             let mut history = RestartHistory::default();
-            // `start` runs within the future, so that its own panic is caught too.
-            while member.group.catch(async { start().await }.boxed()).await.is_none() {
+            loop {
+                // `start` runs within the future, so that its own panic is caught too.
+                match member.group.catch(async { start().await }.boxed()).await {
+                    Some(Ok(())) => return,
+                    Some(Err(why)) => {
+                        member.group.0.status.lock().last_failure = Some(crate::events::why(why))
+                    }
+                    None => {}
+                }
                 member.begin_backoff();
                 sleep(policy.decide(&mut history, Instant::now()).unwrap_or(policy.backoff_max)).await;
                 member.restart();

@@ -1,4 +1,4 @@
-//! An actor that runs a long-lived future (a *loop*), such as a listener, a session, a channel, gossip, or
+//! An actor that runs a long-lived future (a *loop*), such as a service, a listener, a session, a channel, gossip, or
 //! the seed dialler.
 //!
 //! The actor fails when the loop fails, exits when the loop exits, and drops the loop when it is stopped.
@@ -17,6 +17,9 @@ use crate::{
 /// A loop. It returns `Ok` when it is done, and `Err` when it should be restarted.
 pub(crate) type Work = BoxFuture<'static, Result<(), String>>;
 
+/// A loop whose error tells its supervisor more than a message.
+type FallibleWork = BoxFuture<'static, Result<(), ActorProcessingErr>>;
+
 struct Looper;
 
 #[derive(Debug)]
@@ -31,7 +34,7 @@ enum Message {
 /// A loop, and the executor that runs it.
 struct LooperArguments {
     executor: Executor,
-    work: Work,
+    work: FallibleWork,
 }
 
 impl Actor for Looper {
@@ -66,12 +69,18 @@ impl Actor for Looper {
         }
         Ok(())
     }
+
+    /// Waits until the loop is dropped, so that what it holds is free when the actor has stopped.
+    async fn post_stop(&self, _: ActorRef<Message>, task: &mut Owned) -> Result<(), ActorProcessingErr> {
+        task.stop().await;
+        Ok(())
+    }
 }
 
-fn start(looper: ActorRef<Message>, executor: &Executor, work: Work) -> Owned {
+fn start(looper: ActorRef<Message>, executor: &Executor, work: FallibleWork) -> Owned {
     task::spawn_at(executor, async move {
         let result = match AssertUnwindSafe(work).catch_unwind().await {
-            Ok(result) => result.map_err(ActorProcessingErr::from),
+            Ok(result) => result,
             Err(payload) => Err(Panic::of(&*payload).into()),
         };
         // Ignore a send error, since the actor may have been stopped.
@@ -88,6 +97,14 @@ pub(super) fn inject_panic(actor: &ractor::ActorCell) -> bool {
 /// Returns the function that starts a looper actor. On each start and restart, it calls `work` to create a
 /// new loop, and runs that loop on `executor`.
 pub(crate) fn looper(executor: Executor, work: impl Fn() -> Work + Send + Sync + 'static) -> Spawn {
+    looper_with_errors(executor, move || Box::pin(work().map(|ended| Ok(ended?))))
+}
+
+/// Like [`looper`], for a loop that may fail with a [`RestartOnDemand`](super::RestartOnDemand).
+pub(crate) fn looper_with_errors(
+    executor: Executor,
+    work: impl Fn() -> FallibleWork + Send + Sync + 'static,
+) -> Spawn {
     Box::new(move |supervisor| {
         let arguments = LooperArguments { executor: executor.clone(), work: work() };
         Box::pin(

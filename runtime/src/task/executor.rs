@@ -70,7 +70,6 @@ impl Executor {
     ///
     /// # Panics
     /// If there is no current runtime.
-    #[cfg(feature = "console")]
     pub(crate) fn current() -> Self {
         Self::Shard(Handle::current())
     }

@@ -220,7 +220,7 @@ impl Status {
             HandlerEnd::Answered => Self::Ok,
             HandlerEnd::Done if is_one_way => Self::Ok,
             // The handler never replied, so the call counts as cancelled.
-            HandlerEnd::Done | HandlerEnd::Dropped => Self::Failed(Reason::Cancelled),
+            HandlerEnd::Done | HandlerEnd::Dropped | HandlerEnd::Deferred => Self::Failed(Reason::Cancelled),
         }
     }
 }

@@ -128,6 +128,12 @@ impl Trace {
         Self::of(SpanParent::of(Context::current()), None)
     }
 
+    /// The same position, for work that begins now.
+    pub(crate) fn continued_now(&self) -> Self {
+        let Self::Of(trace) = self else { return self.clone() };
+        Self::of(trace.span_parent.clone(), None)
+    }
+
     /// W3C's headers `traceparent` and `tracestate`, with which the trace continues elsewhere or later.
     pub(crate) fn w3c_headers(&self) -> (Option<String>, Option<String>) {
         let Self::Of(trace) = self else { return (None, None) };

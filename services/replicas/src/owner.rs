@@ -10,8 +10,8 @@ pub(crate) mod presence;
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{StreamExt as _, future::BoxFuture, stream};
-use qmesh::{Context, Receiver, server::Job};
+use futures_util::{StreamExt as _, stream};
+use qmesh::{Context, Receiver};
 
 use crate::{
     access::{self, Access, Right},
@@ -33,14 +33,6 @@ pub(crate) struct Settings {
     pub(crate) memory_max: usize,
 }
 
-/// The state of an owner.
-trait Load: Send + 'static {
-    fn load(&mut self, cx: &Context, settings: Settings) -> impl Future<Output = Result<(), Error>> + Send;
-}
-
-/// The job that starts an owner.
-struct Loading(Settings);
-
 struct Owner {
     settings: Settings,
     name: Arc<str>,
@@ -49,15 +41,9 @@ struct Owner {
     tracked: Tracked,
 }
 
-impl<'a, S: Load> Job<'a, S> for Loading {
-    fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
-        let loading = state.load(cx, self.0.clone());
-        Box::pin(async { loading.await.map_err(|why| why.to_string()) })
-    }
-}
-
 impl Owner {
-    fn new(cx: &Context, settings: Settings, kind: Kind, name: &str, revision: u64) -> Result<Self, Error> {
+    fn new(cx: &Context, kind: Kind, name: &str, revision: u64) -> Result<Self, Error> {
+        let settings = cx.dependency::<Settings>().clone();
         limits::check_name(name)?;
         let (node, name) = (cx.node_ref(), Arc::<str>::from(name));
         let tracked = Census::of(&node).track(kind, Arc::clone(&name), true);

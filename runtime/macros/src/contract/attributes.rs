@@ -1,4 +1,4 @@
-//! The helper attributes on a method: `#[idempotent]`, `#[oneway]` and the marks.
+//! The helper attributes on a method: `#[idempotent]`, `#[oneway]`, `#[blocking]` and the marks.
 
 use syn::{Attribute, Meta};
 
@@ -12,6 +12,8 @@ pub(crate) struct MethodAttributes {
     pub(crate) idempotent: Option<Attribute>,
     /// `#[oneway]`: the caller does not wait for a reply.
     pub(crate) one_way: Option<Attribute>,
+    /// `#[blocking]`: the handler blocks its thread.
+    pub(crate) blocking: Option<Attribute>,
     pub(crate) marks: Marks,
     /// Documentation and all other attributes, which the macro does not change.
     pub(crate) rest: Vec<Attribute>,
@@ -27,6 +29,8 @@ impl MethodAttributes {
                 set(&mut parsed_attributes.idempotent, attribute, problems);
             } else if attribute.path().is_ident("oneway") {
                 set(&mut parsed_attributes.one_way, attribute, problems);
+            } else if attribute.path().is_ident("blocking") {
+                set(&mut parsed_attributes.blocking, attribute, problems);
             } else if let Some(name) = marks::name_of(&attribute) {
                 parsed_attributes.marks.add_attribute(name, &attribute.meta, problems);
             } else if is_named(&attribute, "instrument") {
@@ -83,6 +87,7 @@ pub(crate) fn strip_helpers(attributes: &mut Vec<Attribute>) {
     attributes.retain(|each| {
         !each.path().is_ident("idempotent")
             && !each.path().is_ident("oneway")
+            && !each.path().is_ident("blocking")
             && !is_named(each, "instrument")
             && marks::name_of(each).is_none()
     });

@@ -8,7 +8,7 @@ use syn::{Attribute, FnArg, Generics, Ident, Receiver, ReceiverKind, Safety, Sig
 
 use super::attributes::MethodAttributes;
 use super::parameter::{Parameter, Parameters};
-use super::{Output, parameter};
+use super::{Output, output, parameter};
 use crate::marks::Marks;
 use crate::problems::Problems;
 
@@ -42,6 +42,8 @@ pub(crate) struct Method {
     pub(crate) idempotent: bool,
     /// Whether the method is a one-way send.
     pub(crate) one_way: bool,
+    /// Whether the handler blocks its thread.
+    pub(crate) blocking: bool,
     pub(crate) marks: Marks,
 }
 
@@ -88,6 +90,7 @@ impl Method {
             exclusive: exclusive?,
             idempotent: parsed_attributes.idempotent.is_some(),
             one_way: parsed_attributes.one_way.is_some(),
+            blocking: parsed_attributes.blocking.is_some(),
             semi: function.semi_token.unwrap_or_default(),
             signature,
         };
@@ -97,7 +100,23 @@ impl Method {
             let text = "`#[writes]` is for a `&self` method with a reply and no stream: remove it";
             problems.at(&method.signature.ident, text);
         }
+        if method.is_deferred() && method.is_streaming() {
+            let text = "a method with a stream cannot return `Later`: return a stream, and send the answer as its item";
+            problems.at(&method.signature.output, text);
+        }
         Some(method)
+    }
+
+    /// Whether the handler returns a `Later`.
+    pub(crate) fn is_deferred(&self) -> bool {
+        output::deferred_type(&self.signature.output).is_some()
+    }
+
+    /// The canonical spelling of the return type that callers see.
+    pub(crate) fn spell_output(&self) -> String {
+        let written = &self.signature.output;
+        output::deferred_type(written)
+            .map_or_else(|| crate::signature::of_return(written), crate::signature::of)
     }
 
     /// The parameters that are not streams. They are sent together, before any stream items.

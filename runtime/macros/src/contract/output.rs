@@ -17,6 +17,17 @@ pub(crate) struct Output {
     pub(crate) error: Option<Type>,
 }
 
+/// Returns `T` if the method returns `Later<T>`, which is all that its callers see.
+pub(crate) fn deferred_type(output: &ReturnType) -> Option<&Type> {
+    let ReturnType::Type(_, ty) = output else { return None };
+    let Type::Path(ty) = signature::peel(ty) else { return None };
+    let segment = ty.path.segments.last().filter(|segment| segment.ident == "Later")?;
+    match signature::type_arguments(&segment.arguments).as_slice() {
+        [answer] => Some(answer),
+        _ => None,
+    }
+}
+
 // === impl Output ===
 
 impl Output {
@@ -32,6 +43,7 @@ impl Output {
             );
             return None;
         }
+        let ty = deferred_type(output).unwrap_or(ty);
         let before = problems.count();
         let output = match result_segment(ty) {
             Some(segment) => Self::parse_result(ty, segment, problems)?,

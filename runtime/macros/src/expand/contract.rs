@@ -67,7 +67,7 @@ impl Expansion<'_> {
         let Self { private, .. } = self;
         let Method { name, idempotent, one_way, exclusive, .. } = method;
         let (upload, download) = (method.upload().is_some(), method.output.item.is_some());
-        let output = signature::of_return(&method.signature.output);
+        let output = method.spell_output();
         let names = method.parameters.iter().map(|parameter| &parameter.name);
         let types = method.parameters.iter().map(|parameter| signature::of(&parameter.ty));
         generate! {

@@ -51,40 +51,54 @@ impl Expansion<'_> {
     /// move from the call directly into the handler's future. The reply is marked as started before the
     /// handler is called, so that everything the handler does counts as started, even before its first await.
     fn run(&self, method: &Method) -> TokenStream {
-        let Self { call, service, implementation, .. } = self;
+        let Self { private, call, service, implementation, .. } = self;
         let (variant, name) = (&method.variant, hygienic(&method.signature.ident));
         let cx = method.context.then(|| generate!(cx,));
         let fields = method.parameters.iter().map(|parameter| {
             let field = hygienic(&parameter.ident);
             if parameter.item.is_some() { generate!(upload) } else { generate!(arguments.#field) }
         });
-        let handler = generate! {
+        let mut handler = generate! {
             <#implementation as #service>::#name(service, #cx #(#fields),*)
         };
+        if method.blocking {
+            // An implementation may do work before it returns its future.
+            handler = generate!(#private::blocking(cx, async move { #handler.await }));
+        }
         let arguments = if method.values().next().is_none() { generate!(_) } else { generate!(arguments) };
         let upload = method.upload().map(|_| generate!(, upload));
         if method.one_way {
             return generate!(#call::#variant(#arguments) => #handler.await,);
         }
-        // `explained` records the message and code of a handler's error for untyped callers.
-        let answer = if method.output.error.is_some() {
-            let private = &self.private;
-            generate! {
-                #private::explained(cx, #handler.await, |error| {
-                    (#private::ErrorProbe(error).probed_text(), #private::ErrorProbe(error).probed_code())
-                })
-            }
-        } else {
-            generate!(::core::result::Result::Ok(#handler.await))
-        };
         // `proofs` check at compile time that the reply types can be sent. `forms` select their encodings.
         let ReplyForms { proofs, forms } = self.reply_forms(method);
+        let respond = if method.is_deferred() {
+            let answer = self.result_of(method, &generate!(value));
+            generate!(reply.answer_later(cx, #handler.await, |reply, cx, value| reply.answer(#answer, (#forms)));)
+        } else {
+            let answer = self.result_of(method, &generate!(#handler.await));
+            generate!(reply.answer(#answer, (#forms));)
+        };
         generate! {
             #call::#variant(#arguments #upload, reply) => {
                 #proofs
                 let reply = reply.begin();
-                reply.answer(#answer, (#forms));
+                #respond
             }
+        }
+    }
+
+    /// Turns what a handler has returned into a `Result`.
+    fn result_of(&self, method: &Method, returned: &TokenStream) -> TokenStream {
+        let Self { private, .. } = self;
+        if method.output.error.is_none() {
+            return generate!(::core::result::Result::Ok(#returned));
+        }
+        // `explained` records the message and code of a handler's error for untyped callers.
+        generate! {
+            #private::explained(cx, #returned, |error| {
+                (#private::ErrorProbe(error).probed_text(), #private::ErrorProbe(error).probed_code())
+            })
         }
     }
 

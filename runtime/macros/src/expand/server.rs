@@ -1,6 +1,6 @@
 //! The server: the value that a node needs to serve the contract.
 
-use proc_macro2::TokenStream;
+use proc_macro2::{Ident, Span, TokenStream};
 
 use super::Expansion;
 
@@ -21,6 +21,7 @@ impl Expansion<'_> {
         let singleton =
             "Creates a server with one entity in the whole mesh, which runs without being called.";
         let singleton = self.entity_constructor(singleton, &generate!(singleton), &generate!());
+        let async_constructors = ["new", "per_key", "singleton"].map(|plain| self.async_constructor(plain));
         generate! {
             #[doc = #about]
             #[derive(::core::fmt::Debug)]
@@ -62,6 +63,39 @@ impl Expansion<'_> {
                 #per_key
 
                 #singleton
+
+                #(#async_constructors)*
+            }
+        }
+    }
+
+    /// The variant of the constructor `plain` whose factory can wait and fail.
+    fn async_constructor(&self, plain: &str) -> TokenStream {
+        let Self { private, visibility, service, contract_type, implementation, .. } = self;
+        let name = Ident::new(&format!("{plain}_async"), Span::mixed_site());
+        let about = format!(
+            "Like [`{plain}`](Self::{plain}), but the factory can wait and fail: `async move |cx| Ok(…)`."
+        );
+        generate! {
+            #[doc = #about]
+            #[must_use]
+            #[allow(
+                clippy::impl_trait_in_params,
+                reason = "what a node serves is generic over the implementation"
+            )]
+            #visibility fn #name<#implementation: #service, __Future>(
+                factory: impl ::core::ops::FnOnce(#private::Context) -> __Future
+                    + ::core::clone::Clone
+                    + ::core::marker::Send
+                    + ::core::marker::Sync
+                    + 'static,
+            ) -> #private::Server<#contract_type, #implementation>
+            where
+                __Future: ::core::future::Future<Output = #private::FactoryResult<#implementation>>
+                    + ::core::marker::Send
+                    + 'static,
+            {
+                #private::Server::#name(factory)
             }
         }
     }

@@ -1,33 +1,24 @@
 //! Lets a task that an entity has spawned change that entity, and wait for its commits.
 
 use std::{
-    any::Any,
     future::poll_fn,
     sync::{Arc, Weak},
 };
 
-use tokio::sync::oneshot;
-
-use super::{entity::Entity, turn::Turn, waker::OwnCall};
+use super::entity::Entity;
 use crate::{
     call::{Failure, Reason},
     client::{StoredCall, StoredResponse},
-    durable::definition::{State, Stored},
-    service::Context,
+    durable::definition::State,
+    service::{
+        Body, Context,
+        job::{self, method_of},
+    },
 };
 
 /// One activation of a durable entity, for its [tasks](Context::spawn). Slow work in a task blocks no calls.
 #[derive(Clone)]
 pub struct Activation(Weak<Entity>);
-
-type Change = Box<dyn FnOnce(&mut dyn Any, &Context) + Send>;
-
-/// A turn in the entity's queue. The queue outlives the activation that it is meant for.
-pub(in crate::durable) struct QueuedTurn {
-    entity: Weak<Entity>,
-    change: Change,
-    done: oneshot::Sender<Result<(), String>>,
-}
 
 impl Context {
     /// Returns the running activation of this [durable](crate::Server::durable) entity.
@@ -46,7 +37,7 @@ impl Activation {
     /// await this, because it would wait for itself.
     ///
     /// # Errors
-    /// Nothing was changed: the activation has ended or is moving, its queue is full, or the change is invalid.
+    /// Nothing was changed: the activation has ended or is stopping, its queue is full, or the change is invalid.
     ///
     /// # Panics
     /// The turn panics if `S` is not the entity's state.
@@ -57,13 +48,14 @@ impl Activation {
         &self,
         change: impl FnOnce(&mut S, &Context) + Send + 'static,
     ) -> Result<(), Failure> {
-        let change: Change = Box::new(|state, cx| {
-            change(state.downcast_mut().expect("a turn takes the state of its entity"), cx);
+        let method = method_of(std::any::type_name_of_val(&change), true);
+        let body: Body = Box::new(|state, cx| {
+            change(state.into_mut(), cx);
+            job::finished(())
         });
-        let ((done, result), entity) = (oneshot::channel(), self.current()?);
-        let turn = OwnCall::Turn(QueuedTurn { entity: Weak::clone(&self.0), change, done });
-        entity.service.waker.get().ok_or_else(ended)?.push(&entity.key, turn);
-        result.await.map_err(|_dropped| ended())?.map_err(|why| Failure::not_executed(Reason::BadReply, why))
+        let core = self.current()?.core.upgrade().ok_or_else(ended)?;
+        let result = core.run_own_turn(method, body).await.map_err(|_not_run| ended())?;
+        result.map_err(|why| Failure::not_executed(Reason::BadReply, why))
     }
 
     /// Waits until all turns that have begun are stored.
@@ -102,17 +94,6 @@ impl Activation {
             return Err(ended());
         }
         Ok(entity)
-    }
-}
-
-impl QueuedTurn {
-    pub(in crate::durable) fn run<S: Stored>(self, entity: &Arc<Entity>, state: &mut S, cx: &Context) {
-        if self.entity.as_ptr() == Arc::as_ptr(entity) {
-            let turn = Turn::begin(entity, None);
-            (self.change)(state, cx);
-            // Ignore a send error, since the task may be gone.
-            drop(self.done.send(turn.finish(state, None, Vec::new())));
-        }
     }
 }
 

@@ -9,7 +9,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::entity::{Effects, Entity};
 use crate::{
-    call::{Failure, Reason},
+    call::{
+        Failure, Reason,
+        inherited::{self, Misuse},
+    },
     client::{Call, DeferredCall, RawClient, RawRequest},
     durable::{
         definition::{Mistake, SCHEDULE_MARK, job_name},
@@ -37,37 +40,24 @@ impl Context {
     /// A name such as `expire/7` uses the job `expire`, so that one job can serve several reminders. An unknown
     /// job fails the call, and nothing is stored.
     ///
-    /// # Panics
-    /// Outside a `&mut self` method or job of a [durable](crate::Server::durable) entity.
-    #[track_caller]
+    /// This and the other requests for a commit need a `&mut self` turn of a [durable](crate::Server::durable) entity.
+    /// Elsewhere they fail the call, and the state is kept. For a timer in memory, see [`Myself::after`](crate::Myself::after).
     pub fn remind(&self, name: &str, delay: Duration) {
         self.set_reminder(name, |now| not_before(now.saturating_add(millis(delay))));
     }
 
     /// Like [`remind`](Self::remind), for a time on the node's clock.
-    ///
-    /// # Panics
-    /// See [`remind`](Self::remind).
-    #[track_caller]
     pub fn remind_at(&self, name: &str, time: SystemTime) {
         self.set_reminder(name, |now| not_before(unix_ms(time).max(now)));
     }
 
     /// Like [`remind_at`](Self::remind_at), for the end of a lease or a backoff, which may come early but must
     /// not come late: if the clock is set back to over ten seconds before this call, the job runs at once.
-    ///
-    /// # Panics
-    /// See [`remind`](Self::remind).
-    #[track_caller]
     pub fn remind_by(&self, name: &str, time: SystemTime) {
         self.set_reminder(name, |now| Reminder { began: Some(now), ..not_before(unix_ms(time).max(now)) });
     }
 
     /// Cancels a reminder, if it is set.
-    ///
-    /// # Panics
-    /// See [`remind`](Self::remind).
-    #[track_caller]
     pub fn cancel_reminder(&self, name: &str) {
         self.with_effects(|effects, _| effects.reminders.insert(name.to_owned(), None));
     }
@@ -80,10 +70,6 @@ impl Context {
 
     /// Deletes the entity's state, rows and reminders when this handler commits. The next call starts with a new
     /// state. The outbox is still delivered, and idempotency keys are still honoured.
-    ///
-    /// # Panics
-    /// See [`remind`](Self::remind).
-    #[track_caller]
     pub fn delete_entity(&self) {
         self.with_effects(|effects, _| effects.deletes = true);
     }
@@ -113,7 +99,6 @@ impl Context {
         }
     }
 
-    #[track_caller]
     fn set_reminder(&self, name: &str, reminder: impl FnOnce(u64) -> Reminder) {
         self.with_effects(|effects, service| {
             let has_job =
@@ -148,12 +133,21 @@ impl Context {
         entity
     }
 
-    #[track_caller]
+    /// Adds to the running turn. Without one, the call fails and the state is kept.
     pub(in crate::durable) fn with_effects<T>(&self, change: impl FnOnce(&mut Effects, &Service) -> T) {
-        let entity = self.durable_entity();
-        let mut inner = entity.inner.lock();
-        let effects = inner.effects.as_mut().expect("a `&self` method commits nothing: take `&mut self`");
-        change(effects, &entity.service);
+        let Some(Ok(entity)) = Entity::of(self) else { return self.report_misuse(Misuse::NotDurable) };
+        let changed = entity.inner.lock().effects.as_mut().map(|effects| change(effects, &entity.service));
+        if changed.is_none() {
+            self.report_misuse(Misuse::NotExclusive);
+        }
+    }
+
+    /// Also emits an event, because a job or a one-way send has no caller to tell.
+    #[cold]
+    fn report_misuse(&self, misuse: Misuse) {
+        inherited::set_misuse(misuse);
+        let name = inherited::handler().map_or("job", |handler| handler.method.name);
+        self.core().report_failed_job(name, misuse.describe().to_owned());
     }
 }
 
@@ -165,20 +159,12 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
     /// same service and key arrive in order. The response is dropped, and the receiver's own error is logged.
     /// The call keeps its key and options, but not its client's layers or codec. Its timeout, retries and
     /// `fail_fast` apply to each delivery.
-    ///
-    /// # Panics
-    /// Outside a `&mut self` method or job of a durable entity.
-    #[track_caller]
     pub fn after_commit(self, cx: &Context) {
         defer(cx, self.to_deferred(), false);
     }
 
     /// Like [`after_commit`](Self::after_commit), but also retries after the receiver's own error. This is for
     /// receivers that are not durable, because a durable one repeats its first response.
-    ///
-    /// # Panics
-    /// See [`after_commit`](Self::after_commit).
-    #[track_caller]
     pub fn after_commit_until_ok(self, cx: &Context) {
         defer(cx, self.to_deferred(), true);
     }
@@ -187,16 +173,11 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
 impl RawClient {
     /// Like [`Call::after_commit`], or [`Call::after_commit_until_ok`] if `retries_errors` is set. The client must
     /// be the [node's own](crate::NodeRef::raw_client), with [`Codec::Exact`](crate::Codec::Exact) or Protobuf.
-    ///
-    /// # Panics
-    /// See [`Call::after_commit`].
-    #[track_caller]
     pub fn after_commit(&self, cx: &Context, request: RawRequest, retries_errors: bool) {
         defer(cx, self.defer(request), retries_errors);
     }
 }
 
-#[track_caller]
 fn defer(cx: &Context, call: Result<DeferredCall, Failure>, retries_errors: bool) {
     cx.with_effects(|effects, service| match call {
         Ok(call) => {

@@ -217,6 +217,21 @@ impl Entity {
     }
 }
 
+/// Returns the entity that runs a handler, once it can take another turn.
+pub(in crate::durable) async fn ready_entity(cx: &Context) -> Result<&Arc<Entity>, Failure> {
+    let loaded = Entity::of(cx).expect("an entity is loaded before its first call");
+    // Load unreadable state again for the next call, since an operator may have repaired it.
+    let entity = loaded.as_ref().map_err(Failure::clone).inspect_err(|_| cx.discard_entity())?;
+    entity.wait_for_room().await;
+    // The entity may have been stopped meanwhile. The handler has not run, so the call can be retried.
+    if cx.core().is_discarded()
+        && let Some(failure) = entity.gate.store_failure()
+    {
+        return Err(failure.with_outcome(Outcome::NotExecuted));
+    }
+    Ok(entity)
+}
+
 impl NextCommit {
     const fn is_full(&self) -> bool {
         self.held.len() >= HELD_MAX || self.replies.len() >= HELD_MAX || self.held_bytes >= HELD_BYTES_MAX

@@ -6,26 +6,27 @@ use std::{any::Any, marker::PhantomData, sync::Arc};
 use tokio::sync::oneshot;
 
 use super::{
-    entity::Entity,
+    deferred,
+    entity::{Entity, ready_entity},
     held::{HeldReply, Interceptor},
     jobs, outbox,
     turn::Turn,
-    waker::OwnCall,
 };
 use crate::{
     call::{Failure, Method, Reason, inherited},
     codec::{BadArguments, Codec},
-    contract::{Code, Outcome},
+    contract::Code,
     description::outline::{Outline, ProtobufFiles},
     durable::{
         definition::Stored,
         idempotency::{Once, Request},
+        service::Wake,
     },
     service::{AnyReply, Context, Contract, Ports, QueuedRawCall, RawReply, Responder, Serve},
     wire::frame::status,
 };
 
-/// The method under which reminders and the turns of tasks appear in traces.
+/// The method under which reminders appear in traces.
 static REMINDERS: Method = Method {
     name: "reminders",
     parameters: &[],
@@ -42,12 +43,9 @@ pub(in crate::durable) struct Gated<C>(PhantomData<fn() -> C>);
 
 pub(in crate::durable) enum GatedCall<C: Contract> {
     /// `call` is dropped first, so that `reply` has its failure. `request` is set for `&mut self` methods.
-    Call {
-        call: C::Call,
-        reply: Interceptor,
-        request: Option<Request>,
-    },
-    Own(OwnCall),
+    Call { call: C::Call, reply: Interceptor, request: Option<Request> },
+    /// Runs the reminders that are due.
+    Wake(Wake),
 }
 
 /// What to do with a `&mut self` call.
@@ -89,7 +87,7 @@ impl<C: Contract> Contract for Gated<C> {
     fn method_of(call: &Self::Call, number: usize) -> Option<&'static Method> {
         match call {
             GatedCall::Call { call, .. } => C::method_of(call, number),
-            GatedCall::Own(_) => Some(&REMINDERS),
+            GatedCall::Wake(_) => Some(&REMINDERS),
         }
     }
 
@@ -149,7 +147,10 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
         };
         let GatedCall::Call { call, reply, .. } = call else { return };
         entity.gate.within(C::shared(state, cx, call)).await;
-        confirm(entity, cx, reply.hold(&entity.gate));
+        match cx.take_deferred() {
+            Some(answer) => deferred::hold(entity, cx, answer, reply, None),
+            None => confirm(entity, cx, reply.hold(&entity.gate)),
+        }
     }
 
     async fn exclusive(state: &mut S, cx: &Context, mut call: Self::Call) {
@@ -157,12 +158,9 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
             Ok(entity) => entity,
             Err(failure) => return refuse::<C>(call, failure),
         };
-        if let GatedCall::Own(OwnCall::Turn(turn)) = call {
-            return turn.run(entity, state, cx);
-        }
         let GatedCall::Call { reply, request, .. } = &mut call else {
             // A job may set a reminder that needs the next wake-up.
-            if let GatedCall::Own(OwnCall::Wake(wake)) = call {
+            if let GatedCall::Wake(wake) = call {
                 wake.arrive(&entity.service);
             }
             return Box::pin(jobs::run_reminders(entity, state, cx)).await;
@@ -182,29 +180,19 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
             Admission::Run(once) => {
                 let turn = Turn::begin(entity, None);
                 entity.gate.within(C::exclusive(state, cx, call)).await;
+                if let Some(answer) = cx.take_deferred() {
+                    return deferred::finish_turn(turn, state, cx, (answer, reply), once);
+                }
                 let mut reply = reply.hold(&entity.gate).map(|reply| reply.traced(cx));
                 let result = reply.as_mut().and_then(HeldReply::result);
                 let once = once.filter(|_| !turn.is_rolled_back());
-                let stored = once.map(|once| once.finish(result, entity, cx)).unwrap_or_default();
+                let stored =
+                    once.map(|once| once.finish(result, turn.keeping(), entity, cx)).unwrap_or_default();
                 // The caller and the log have the error.
                 drop(turn.finish(state, reply, stored));
             }
         }
     }
-}
-
-async fn ready_entity(cx: &Context) -> Result<&Arc<Entity>, Failure> {
-    let loaded = Entity::of(cx).expect("an entity is loaded before its first call");
-    // Load unreadable state again for the next call, since an operator may have repaired it.
-    let entity = loaded.as_ref().map_err(Failure::clone).inspect_err(|_| cx.discard_entity())?;
-    entity.wait_for_room().await;
-    // The entity may have been stopped meanwhile. The handler has not run, so the call can be retried.
-    if cx.core().is_discarded()
-        && let Some(failure) = entity.gate.store_failure()
-    {
-        return Err(failure.with_outcome(Outcome::NotExecuted));
-    }
-    Ok(entity)
 }
 
 async fn admit(

@@ -6,12 +6,11 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    entity::{Entity, Inner, LOOKAHEAD_MS, Loaded},
+    entity::{Entity, Inner, LOOKAHEAD_MS, Loaded, ready_entity},
     outbox,
     turn::Turn,
 };
@@ -25,22 +24,16 @@ use crate::{
         service::Service,
         store::{Action, Applied},
     },
-    service::{Context, Job, Lifecycle, NamedJob},
+    service::{
+        Body, Context, Lifecycle, NamedJob,
+        job::{self, RunningJob, StateRef, method_of},
+    },
     telemetry::{MethodName, ReminderSpan, TraceParent},
     time::duration::millis,
 };
 
 /// How long the scanner leaves an entity with unreadable state alone.
 const UNREADABLE_BACKOFF: Duration = Duration::from_mins(1);
-
-/// Loads the entity, and then runs the program's `started` job.
-struct Load<S>(Arc<Service>, Option<NamedJob<S>>);
-
-/// Runs a periodic job as a turn.
-struct Periodic<S>(NamedJob<S>);
-
-/// Runs the program's `stopping` job, and then waits for all commits.
-struct Flush<S>(Option<NamedJob<S>>);
 
 /// A reminder whose job runs next.
 struct Due {
@@ -51,16 +44,22 @@ struct Due {
     cancel: CancellationToken,
 }
 
-/// Makes the program's jobs durable.
-pub(in crate::durable) fn wrap<S: Stored>(service: &Arc<Service>, lifecycle: &mut Lifecycle<S>) {
-    let name = |job: &Option<NamedJob<S>>, default| job.as_ref().map_or(default, |job| job.name);
-    let (started, stopping) = (lifecycle.started.take(), lifecycle.stopping.take());
-    lifecycle.started =
-        Some(NamedJob { name: name(&started, "load"), job: Arc::new(Load(Arc::clone(service), started)) });
-    lifecycle.stopping = Some(NamedJob { name: name(&stopping, "commit"), job: Arc::new(Flush(stopping)) });
-    for (_, job) in &mut lifecycle.intervals {
-        job.job = Arc::new(Periodic(job.clone()));
+/// Makes the program's jobs and own turns durable. The entity is loaded before them, and all commits follow them.
+pub(in crate::durable) fn wrap<S: Stored>(service: &Arc<Service>, lifecycle: &mut Lifecycle) {
+    for hook in lifecycle.started.iter_mut().chain(&mut lifecycle.stopping) {
+        let job = hook.clone();
+        *hook = NamedJob::from_fn(job.method, move |state, cx| {
+            let job = job.clone();
+            as_turn::<S>(Box::new(move |state, cx| job.start(state, cx)), state, cx)
+        });
     }
+    let service = Arc::clone(service);
+    let load = NamedJob::from_fn(method_of("load", true), move |state, cx| {
+        job::running(start(Arc::clone(&service), state.into_mut::<S>(), cx))
+    });
+    lifecycle.started.insert(0, load);
+    lifecycle.stopping.push(NamedJob::from_fn(method_of("commit", true), |_, cx| job::running(settle(cx))));
+    lifecycle.around_turn = Some(own_turn::<S>);
 }
 
 pub(in crate::durable) fn definition_of<S: Stored>(service: &Service) -> &Definition<S> {
@@ -92,11 +91,37 @@ async fn finish_deletion<S: Stored>(state: &mut S, cx: &Context) -> Result<(), S
     is_usable.then_some(()).ok_or_else(|| "the entity is being deleted".to_owned())
 }
 
-async fn run_as_turn<S: Stored>(job: &NamedJob<S>, state: &mut S, cx: &Context) -> Result<(), String> {
-    let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
-    let turn = Turn::begin(entity, None);
-    let result = entity.gate.within(job.job.run(state, cx)).await;
-    turn.finish(state, None, Vec::new()).and(result)
+/// Runs a job so that its changes commit. A `&self` job only makes its calls wait for earlier commits.
+fn as_turn<'a, S: Stored>(body: Body, state: StateRef<'a>, cx: &'a Context) -> RunningJob<'a> {
+    job::running(async move {
+        let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
+        if let StateRef::Shared(_) = state {
+            return entity.gate.within(async { body(state, cx).await }).await;
+        }
+        let state = state.into_mut::<S>();
+        let turn = Turn::begin(entity, None);
+        let result = entity.gate.within(async { body(StateRef::Exclusive(state), cx).await }).await;
+        turn.finish(state, None, Vec::new()).and(result)
+    })
+}
+
+/// Like [`as_turn`], but waits for room in the next commit, as a call does.
+fn own_turn<'a, S: Stored>(body: Body, state: StateRef<'a>, cx: &'a Context) -> RunningJob<'a> {
+    job::running(async move {
+        // An entity that is paused or unreadable has no state, and has reported that.
+        if !matches!(Entity::of(cx), Some(Ok(_))) {
+            return Ok(());
+        }
+        ready_entity(cx).await.map_err(|failure| failure.detail().to_owned())?;
+        as_turn::<S>(body, state, cx).await
+    })
+}
+
+/// Waits for all commits. A failed one has already been reported to the calls that it affects.
+async fn settle(cx: &Context) {
+    if let Some(Ok(entity)) = Entity::of(cx) {
+        entity.gate.changed(|| entity.is_settled()).await;
+    }
 }
 
 /// Runs the reminders that are due, each as a turn.
@@ -117,7 +142,8 @@ pub(in crate::durable) async fn run_reminders<S: Stored>(entity: &Arc<Entity>, s
         let span = ReminderSpan::begin(entity.service.node.telemetry(), method, &entity.key, trace);
         let result = match definition.jobs.get(method.method) {
             Some(job) => {
-                cancel.run_until_cancelled(span.within(entity.gate.within(job.job.run(state, cx)))).await
+                let running = async { job.start(StateRef::Exclusive(state), cx).await };
+                cancel.run_until_cancelled(span.within(entity.gate.within(running))).await
             }
             None if entity.service.is_raw => {
                 Some(Err("this program has no handler for it; add one".to_owned()))
@@ -157,52 +183,58 @@ fn take_due(entity: &Entity, until: u64) -> Option<Due> {
     Some(Due { name, trace, cancel })
 }
 
-impl<S: Stored> Load<S> {
-    /// Claims the entity and replaces `state` with the stored one.
-    ///
-    /// # Errors
-    /// The store is unavailable.
-    async fn load(&self, state: &mut S, cx: &Context) -> Result<Loaded, String> {
-        let (service, key) = (&self.0, Arc::from(cx.key()));
-        if let Some(until) = service.fenced.until(&key) {
-            sleep_until(until).await;
-        }
-        if service.pause.is_on() {
-            return Ok(Err(wait_out_pause(service, cx)));
-        }
-        let edits = service.edits.load(Relaxed);
-        let claimed = service.queue.run(&key, Action::Claim).await;
-        let Applied::Claimed(token, record) =
-            claimed.map_err(|why| format!("the store is unavailable: {why}"))?
-        else {
-            return Err("the store did not grant the claim".to_owned());
-        };
-        let entity = Arc::new(Entity::new(Arc::clone(service), cx, token));
-        let restored = restore(&entity, record.as_deref(), state);
-        service.status.set_unreadable(&key, restored.as_ref().err());
-        if let Err(why) = restored {
-            service.unreadable.add(&key, UNREADABLE_BACKOFF);
-            let detail = format!("the stored state of `{key}` is unreadable, and stays unchanged: {why}");
-            service
-                .status
-                .warn(|| tracing::error!(target: "qmesh::durable", service = &*service.name, "{detail}"));
-            return Ok(Err(Failure::not_executed(Reason::Incompatible, detail)));
-        }
-        // A pause that begins after this check finds the entity among the active ones.
-        service.active.insert(&entity);
-        if service.pause.is_on() {
-            return Ok(Err(wait_out_pause(service, cx)));
-        }
-        // An operator's change stops the active entities, but this one may not have been listed yet.
-        if service.edits.load(Relaxed) != edits
-            && let Err(failure) = entity.check_token().await
-        {
-            entity.stop(failure.clone());
-            return Ok(Err(failure));
-        }
-        start_work(&entity);
-        Ok(Ok(entity))
+/// Loads the entity for its activation.
+async fn start<S: Stored>(service: Arc<Service>, state: &mut S, cx: &Context) -> Result<(), String> {
+    let loaded = load(&service, state, cx).await?;
+    let slot = cx.core().attachment().ok_or("a durable service needs entities")?;
+    slot.get_or_init(|| Box::new(loaded));
+    finish_deletion(state, cx).await
+}
+
+/// Claims the entity and replaces `state` with the stored one.
+///
+/// # Errors
+/// The store is unavailable.
+async fn load<S: Stored>(service: &Arc<Service>, state: &mut S, cx: &Context) -> Result<Loaded, String> {
+    let key = Arc::from(cx.key());
+    if let Some(until) = service.fenced.until(&key) {
+        sleep_until(until).await;
     }
+    if service.pause.is_on() {
+        return Ok(Err(wait_out_pause(service, cx)));
+    }
+    let edits = service.edits.load(Relaxed);
+    let claimed = service.queue.run(&key, Action::Claim).await;
+    let Applied::Claimed(token, record) =
+        claimed.map_err(|why| format!("the store is unavailable: {why}"))?
+    else {
+        return Err("the store did not grant the claim".to_owned());
+    };
+    let entity = Arc::new(Entity::new(Arc::clone(service), cx, token));
+    let restored = restore(&entity, record.as_deref(), state);
+    service.status.set_unreadable(&key, restored.as_ref().err());
+    if let Err(why) = restored {
+        service.unreadable.add(&key, UNREADABLE_BACKOFF);
+        let detail = format!("the stored state of `{key}` is unreadable, and stays unchanged: {why}");
+        service
+            .status
+            .warn(|| tracing::error!(target: "qmesh::durable", service = &*service.name, "{detail}"));
+        return Ok(Err(Failure::not_executed(Reason::Incompatible, detail)));
+    }
+    // A pause that begins after this check finds the entity among the active ones.
+    service.active.insert(&entity);
+    if service.pause.is_on() {
+        return Ok(Err(wait_out_pause(service, cx)));
+    }
+    // An operator's change stops the active entities, but this one may not have been listed yet.
+    if service.edits.load(Relaxed) != edits
+        && let Err(failure) = entity.check_token().await
+    {
+        entity.stop(failure.clone());
+        return Ok(Err(failure));
+    }
+    start_work(&entity);
+    Ok(Ok(entity))
 }
 
 /// Returns the failure for the calls of a paused activation, and ends that activation with the pause.
@@ -248,44 +280,5 @@ pub(in crate::durable) fn start_work(entity: &Arc<Entity>) {
     outbox::start_deliveries(entity, &mut inner);
     if inner.next.is_changed {
         entity.commit(inner, None);
-    }
-}
-
-impl<'a, S: Stored> Job<'a, S> for Load<S> {
-    fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
-        let this = Self(Arc::clone(&self.0), self.1.clone());
-        Box::pin(async move {
-            let loaded = this.load(state, cx).await?;
-            let slot = cx.core().attachment().ok_or("a durable service needs entities")?;
-            slot.get_or_init(|| Box::new(loaded));
-            finish_deletion(state, cx).await?;
-            match &this.1 {
-                Some(started) => run_as_turn(started, state, cx).await,
-                None => Ok(()),
-            }
-        })
-    }
-}
-
-impl<'a, S: Stored> Job<'a, S> for Periodic<S> {
-    fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
-        let job = self.0.clone();
-        Box::pin(async move { run_as_turn(&job, state, cx).await })
-    }
-}
-
-impl<'a, S: Stored> Job<'a, S> for Flush<S> {
-    fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
-        let stopping = self.0.clone();
-        Box::pin(async move {
-            let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
-            let result = match &stopping {
-                Some(stopping) => run_as_turn(stopping, state, cx).await,
-                None => Ok(()),
-            };
-            // A failed commit has already been reported to the calls that it affects.
-            entity.gate.changed(|| entity.is_settled()).await;
-            result
-        })
     }
 }

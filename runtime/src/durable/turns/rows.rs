@@ -27,10 +27,6 @@ impl Context {
     /// `#[serde(skip)]` field, which a [`started`](crate::Server::started) job fills from [`rows`](Self::rows).
     ///
     /// An id has 1 to 1024 bytes, and the content at most 4 MiB. Otherwise the call fails, and nothing is stored.
-    ///
-    /// # Panics
-    /// See [`remind`](Self::remind).
-    #[track_caller]
     pub fn put_row(&self, id: &str, content: &[u8]) {
         self.with_effects(|effects, _| {
             if !(1..=ROW_ID_BYTES_MAX).contains(&id.len()) || content.len() > ROW_CONTENT_BYTES_MAX {
@@ -45,10 +41,6 @@ impl Context {
     }
 
     /// Deletes a [row](Self::put_row), if it exists.
-    ///
-    /// # Panics
-    /// See [`remind`](Self::remind).
-    #[track_caller]
     pub fn delete_row(&self, id: &str) {
         self.with_effects(|effects, _| effects.rows.insert(id.to_owned(), None));
     }

@@ -22,6 +22,7 @@ use crate::{
             record::{Delivery, Record, Reminder},
             terms,
         },
+        idempotency::Keeping,
         store::StoredReply,
     },
     events,
@@ -34,7 +35,7 @@ const OUTBOX_BYTES_MAX: usize = 16 << 20;
 
 /// A running turn. Dropping it discards the activation, because the state may be half changed.
 pub(in crate::durable) struct Turn<'a> {
-    entity: &'a Arc<Entity>,
+    pub(super) entity: &'a Arc<Entity>,
     is_finished: bool,
 }
 
@@ -56,6 +57,11 @@ impl<'a> Turn<'a> {
     /// Whether the handler has failed, so that its call has had no effect.
     pub(in crate::durable) fn is_rolled_back(&self) -> bool {
         self.entity.inner.lock().effects.as_ref().is_some_and(|effects| effects.is_rolled_back)
+    }
+
+    /// What the handler has requested for its response.
+    pub(in crate::durable) fn keeping(&self) -> Keeping {
+        self.entity.inner.lock().effects.as_ref().map(|effects| effects.response).unwrap_or_default()
     }
 
     /// Records why the turn's reminder, if any, has failed.
@@ -123,14 +129,7 @@ impl<'a> Turn<'a> {
         apply(&mut inner, effects, new_state, turn);
         entity.set_timer(&mut inner);
         let has_output = reply.is_some() || !stored.is_empty();
-        for stored in stored {
-            entity.reads.record_found(&stored.id, &stored.bytes);
-            if inner.unstored.insert(stored.id.clone(), stored.bytes.clone()).is_some() {
-                // The scope has changed, and a write has each id once.
-                inner.next.replies.retain(|replaced| replaced.id != stored.id);
-            }
-            inner.next.replies.push(stored);
-        }
+        store_replies(entity, &mut inner, stored);
         if has_output || inner.next.is_changed || entity.gate.stored() + 1 < turn {
             entity.commit(inner, reply);
         } else {
@@ -174,6 +173,18 @@ impl Drop for Turn<'_> {
             inner.next.is_changed = true;
             self.entity.commit(inner, None);
         }
+    }
+}
+
+/// Adds replies to the next commit.
+pub(super) fn store_replies(entity: &Entity, inner: &mut Inner, stored: Vec<StoredReply>) {
+    for stored in stored {
+        entity.reads.record_found(&stored.id, &stored.bytes);
+        if inner.unstored.insert(stored.id.clone(), stored.bytes.clone()).is_some() {
+            // The scope has changed or a deferred reply was sent, and a write has each id once.
+            inner.next.replies.retain(|replaced| replaced.id != stored.id);
+        }
+        inner.next.replies.push(stored);
     }
 }
 

@@ -1,13 +1,10 @@
-//! Queues wake-ups and turns for the entities of a durable service, without knowing its contract.
+//! Queues wake-ups for the entities of a durable service, without knowing its contract.
 
 use std::sync::{Arc, Weak};
 
 use tokio::time::Instant;
 
-use super::{
-    activation::QueuedTurn,
-    gated::{Gated, GatedCall},
-};
+use super::gated::{Gated, GatedCall};
 use crate::{
     call::{Caller, Labels, inherited::Allowance, key::CallKey},
     durable::service::Wake,
@@ -15,15 +12,8 @@ use crate::{
     wire::head::Head,
 };
 
-/// A call that a service makes to one of its own entities.
-pub(in crate::durable) enum OwnCall {
-    /// Runs the reminders that are due.
-    Wake(Wake),
-    Turn(QueuedTurn),
-}
-
-/// Wraps it as a call of the service's contract.
-pub(in crate::durable) type WrapWake = fn(OwnCall, Conditions) -> Envelope;
+/// Wraps a wake-up as a call of the service's contract.
+pub(in crate::durable) type WrapWake = fn(Wake, Conditions) -> Envelope;
 
 pub(in crate::durable) struct Waker {
     endpoint: Weak<Endpoint>,
@@ -31,8 +21,8 @@ pub(in crate::durable) struct Waker {
     scope: Arc<CallScope>,
 }
 
-pub(in crate::durable) fn wrap<C: Contract>(call: OwnCall, conditions: Conditions) -> Envelope {
-    Envelope::local::<Gated<C>>(GatedCall::Own(call), usize::MAX, conditions)
+pub(in crate::durable) fn wrap<C: Contract>(wake: Wake, conditions: Conditions) -> Envelope {
+    Envelope::local::<Gated<C>>(GatedCall::Wake(wake), usize::MAX, conditions)
 }
 
 impl Waker {
@@ -42,11 +32,11 @@ impl Waker {
         Self { endpoint: Arc::downgrade(endpoint), wrap, scope }
     }
 
-    /// Activates an entity, and queues the call. Drops it if the queue is full.
-    pub(in crate::durable) fn push(&self, key: &str, call: OwnCall) {
+    /// Activates an entity, and queues the wake-up. Drops it if the queue is full.
+    pub(in crate::durable) fn push(&self, key: &str, wake: Wake) {
         if let Some(endpoint) = self.endpoint.upgrade().filter(|endpoint| endpoint.inbox.try_admit(1)) {
             let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new(key))));
-            let envelope = (self.wrap)(call, Conditions::one_way(head));
+            let envelope = (self.wrap)(wake, Conditions::one_way(head));
             endpoint.inbox.push_one(&self.scope, envelope, Instant::now());
         }
     }

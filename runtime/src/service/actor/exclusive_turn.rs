@@ -17,7 +17,7 @@ use crate::{
     },
     service::{
         Context, Serve,
-        actor::{guards::StartedOneWays, polling::poll_handler, taken_batch::TakenBatch},
+        actor::{deferred, guards::StartedOneWays, polling::poll_handler, taken_batch::TakenBatch},
         context::BlockingGuard,
         load::running::RunningCall,
     },
@@ -77,7 +77,8 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
     taken: &mut TakenBatch,
 ) -> Result<(), ActorProcessingErr> {
     let scope = Arc::clone(&taken.batch.scope);
-    let mut context = Context::new(Arc::clone(&scope), taken.batch.queued_at);
+    let mut context =
+        Context::new(Arc::clone(&scope), taken.batch.queued_at, scope.core.latest_incarnation());
     let mut one_way = StartedOneWays::new(&scope);
     // The deadline, retry budget and trace that a handler's nested calls inherit.
     let mut inherited = Inherited::new(None, Allowance::USUAL);
@@ -91,35 +92,40 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
             && context.sample.is_none()
             && !inherited.observes_one_call()
             && !taken.batch.observes_each_call();
-        let mut turn =
-            ExclusiveTurn { taken, one_way: &mut one_way, context: &context, method, blocking: None };
-        let (service, context) = (&mut *service, &context);
-        // Consecutive one-way sends share one setup of the handler context. Sends that have not started
-        // stay in the batch, so that a panic or a wait loses none of them.
-        let mut run = pin!(async move {
-            let mut later_sends = 0;
-            loop {
-                let handler = pin!(match turn.taken.take_entered_or_encoded::<C>() {
-                    Some(call) => C::exclusive(service, context, call),
-                    None => break,
-                });
-                turn.one_way.started += u64::from(is_one_way);
-                Running { handler, turn: &mut turn }.await;
-                turn.one_way.handled = turn.one_way.started;
-                if !(can_share_context && turn.taken.enter_if_same_context(number, context)) {
-                    break;
+        let result = {
+            let mut turn =
+                ExclusiveTurn { taken, one_way: &mut one_way, context: &context, method, blocking: None };
+            let (service, context) = (&mut *service, &context);
+            // Consecutive one-way sends share one setup of the handler context. Sends that have not started
+            // stay in the batch, so that a panic or a wait loses none of them.
+            let mut run = pin!(async move {
+                let mut later_sends = 0;
+                loop {
+                    let handler = pin!(match turn.taken.take_entered_or_encoded::<C>() {
+                        Some(call) => C::exclusive(service, context, call),
+                        None => break,
+                    });
+                    turn.one_way.started += u64::from(is_one_way);
+                    Running { handler, turn: &mut turn }.await;
+                    turn.one_way.handled = turn.one_way.started;
+                    if !(can_share_context && turn.taken.enter_if_same_context(number, context)) {
+                        break;
+                    }
+                    later_sends += 1;
+                    inherited::reset_budget(context.head().allowance);
                 }
-                later_sends += 1;
-                inherited::reset_budget(context.head().allowance);
-            }
-            if later_sends > 0 {
-                context.core().count_sends(number, later_sends);
-            }
-        });
-        let result = poll_fn(|cx| poll_handler(run.as_mut(), cx, &mut inherited, context)).await;
+                if later_sends > 0 {
+                    context.core().count_sends(number, later_sends);
+                }
+            });
+            poll_fn(|cx| poll_handler(run.as_mut(), cx, &mut inherited, context)).await
+        };
         // After a panic, still signal a change to watchers, because the handler may have saved changes
         // first.
         ended_at = result.inspect_err(|_panic| scope.core.changes.record_before_loss())?;
+        if inherited.is_deferred() {
+            deferred::continue_call(&mut context, &mut inherited, taken.take_current_slot());
+        }
         inherited.end();
         if context.is_cancelled() {
             scope.core.host.counters().ran_cancelled.increment();

@@ -7,8 +7,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::service::{
-    CallScope, Mailbox, OneWays,
+    CallScope, OneWays,
     actor::{handlers::AnyState, taken_batch::TakenBatch},
+    incarnation::Incarnation,
 };
 
 /// State shared by a service's handlers until the service stops or restarts.
@@ -16,8 +17,7 @@ pub(super) struct RunState {
     /// Notified when a `&self` handler has finished.
     pub(super) handler_ended: Notify,
     pub(super) has_panicked: AtomicBool,
-    /// The destination of messages for the service's actor.
-    pub(super) actor: Mailbox,
+    pub(super) incarnation: Arc<Incarnation>,
     /// The calls of the current batch that have not started yet. The future that runs `&self` handlers (a
     /// [turn](super::shared_turn)) stores them here when it is first polled, and the actor then takes them
     /// back.

@@ -1,20 +1,19 @@
 //! A service's state without its type, and the functions that run handlers on it. Only these functions are
 //! compiled for each service.
 
-use std::{any::Any, sync::Arc};
+use std::any::Any;
 
 use futures_util::future::BoxFuture;
 use ractor::ActorProcessingErr;
 
 use crate::service::{
-    Context, Holder, Job, Serve,
+    Holder, Serve,
     actor::{
         exclusive_turn,
         guards::SharedStateGuard,
         shared_turn::{self, Turn},
         taken_batch::TakenBatch,
     },
-    lifecycle::{Factory, Lifecycle, NamedJob},
 };
 
 /// The state of any service.
@@ -30,38 +29,20 @@ struct Handlers {
         for<'a> fn(&'a mut AnyState, &'a mut TakenBatch) -> BoxFuture<'a, Result<(), ActorProcessingErr>>,
 }
 
-/// A job for the state `S`, which runs on an [`AnyState`].
-struct TypedJob<S> {
-    job: Arc<dyn for<'a> Job<'a, S>>,
-    state: fn(&mut AnyState) -> &mut S,
-}
-
-const OWN_STATE: &str = "handlers and jobs run only on the state of their own service";
+const OWN_STATE: &str = "handlers run only on the state of their own service";
 
 impl AnyState {
-    /// Erases the type of the states that `factory` creates.
-    pub(crate) fn factory<C: Serve<S>, S: Send + 'static>(factory: Factory<S>) -> Factory<Self> {
+    pub(super) fn new<C: Serve<S>, S: Send + 'static>(state: S) -> Self {
         let handlers = &const { Handlers { shared: shared::<C, S>, exclusive: exclusive::<C, S> } };
-        Arc::new(move |key| {
-            Ok(Self { held: Box::new(<C::State as Holder<S>>::hold(factory(key)?)), handlers })
-        })
+        Self { held: Box::new(<C::State as Holder<S>>::hold(state)), handlers }
     }
 
-    /// Erases the type of the state that the jobs take.
-    pub(crate) fn lifecycle<C: Serve<S>, S: Send + 'static>(lifecycle: Lifecycle<S>) -> Lifecycle<Self> {
-        let erase = |NamedJob { name, job }| NamedJob {
-            name,
-            job: Arc::new(TypedJob { job, state: Self::exclusive::<C, S> }),
-        };
-        let mut intervals = Vec::new();
-        for (period, job) in lifecycle.intervals {
-            intervals.push((period, erase(job)));
-        }
-        Lifecycle {
-            started: lifecycle.started.map(erase),
-            intervals,
-            stopping: lifecycle.stopping.map(erase),
-        }
+    pub(super) fn as_any(&self) -> &(dyn Any + Send + Sync) {
+        &*self.held
+    }
+
+    pub(super) fn as_any_mut(&mut self) -> &mut (dyn Any + Send) {
+        &mut *self.held
     }
 
     /// Creates a [turn of `&self` handlers](shared_turn), in the allocation of `spare` if there is one.
@@ -97,10 +78,4 @@ fn exclusive<'a, C: Serve<S>, S: Send + 'static>(
     taken: &'a mut TakenBatch,
 ) -> BoxFuture<'a, Result<(), ActorProcessingErr>> {
     Box::pin(exclusive_turn::run::<C, S>(state.exclusive::<C, S>(), taken))
-}
-
-impl<'a, S: 'static> Job<'a, AnyState> for TypedJob<S> {
-    fn run(&self, state: &'a mut AnyState, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
-        self.job.run((self.state)(state), cx)
-    }
 }

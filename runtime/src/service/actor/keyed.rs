@@ -40,8 +40,8 @@ struct WaitingCalls(Mutex<BTreeMap<Arc<str>, VecDeque<Batch>>>);
 impl ServiceCore {
     /// The keys that this instance holds.
     pub(crate) fn keys(&self) -> &Arc<Keys> {
-        self.keys
-            .get_or_init(|| Arc::new(Keys::new(Arc::clone(&self.name), Arc::<dyn Host>::clone(&self.host))))
+        let new = || Arc::new(Keys::new(Arc::clone(&self.name), Arc::<dyn Host>::clone(&self.host)));
+        self.pool.as_deref().unwrap_or(self).keys.get_or_init(new)
     }
 
     /// Discards the cached reports of which keys other instances hold. The reports go stale while this
@@ -84,7 +84,7 @@ impl CallRunner {
     fn claim(&self, key: Arc<str>) {
         let Some(keyed) = &self.keyed else { return };
         let (waiting, inbox) = (Arc::clone(&keyed.waiting), Arc::clone(&self.inbox));
-        let (keys, actor) = (Arc::clone(self.core.keys()), self.run_state.actor.clone());
+        let (keys, actor) = (Arc::clone(self.core.keys()), self.incarnation().actor.clone());
         task::spawn_in(&self.core.calls, async move {
             let mut claiming = pin!(Arc::clone(&keys).enter(Arc::clone(&key)));
             let claimed = loop {

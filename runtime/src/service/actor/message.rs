@@ -8,21 +8,15 @@ use crate::{call::Failure, service::keys::HeldKey};
 
 #[derive(Debug)]
 pub(crate) enum ServiceMessage {
-    /// There are calls in the inbox.
+    /// There are calls in the inbox, or own turns.
     Work,
     /// A `&self` handler running in its own task panicked.
     Panicked,
     /// A task that the service depends on (a *vital* task) has failed.
     Failed(String),
-    /// The warm-up has finished.
-    WarmUpFinished(Result<(), String>),
     /// The result of claiming a key. `None` if no call is waiting for it any longer.
     Claimed(Arc<str>, Option<Result<HeldKey, Failure>>),
-    /// The `started` hook may run.
-    Start,
-    /// The periodic job with this index is due.
-    Due(usize),
-    /// The node is shutting down and no call is left. The actor runs the `stopping` hook and then notifies
+    /// The node is shutting down and no call is left. The actor runs the `stopping` jobs and then notifies
     /// the node.
     Stop(oneshot::Sender<()>),
 }

@@ -39,6 +39,6 @@ fn report(payload: &(dyn Any + Send), tasks: &Tasks) {
 }
 
 #[cold]
-pub(in crate::service) fn panicked() -> ActorProcessingErr {
+pub(super) fn panicked() -> ActorProcessingErr {
     "a handler panicked".into()
 }

@@ -92,11 +92,11 @@ pub(super) enum Placement {
 }
 
 impl Parallel {
-    /// Returns `None` if the current runtime has only one thread, for a sequential service, and for an entity,
-    /// since entities run in parallel with each other.
+    /// Returns `None` if the current runtime has only one thread, for a sequential service, and for an entity or a
+    /// member of a pool, which run in parallel with each other.
     pub(super) fn new(core: &ServiceCore) -> Option<Arc<Self>> {
         let threads_max = Handle::try_current().ok()?.metrics().num_workers();
-        (threads_max > 1 && !core.is_sequential && core.activation.is_none())
+        (threads_max > 1 && !core.is_sequential && core.address() == core.service_address())
             .then(|| Arc::new(Self { threads_max, ..Self::default() }))
     }
 
@@ -178,7 +178,8 @@ impl Parallel {
     fn run_calls(&self, process: &Process) -> bool {
         let job_ends = Instant::now() + JOB_TIME;
         while let Some((held, call)) = self.next_call() {
-            let (actor, core) = (held.run_state.actor.clone(), Arc::clone(&call.batch.scope.core));
+            let (actor, core) =
+                (held.run_state.incarnation.actor.clone(), Arc::clone(&call.batch.scope.core));
             let began = Instant::now();
             let mut turn = Turn::new(process.run(AnyState::shared_turn(held, call, None)));
             match shared_turn::start(&mut turn) {

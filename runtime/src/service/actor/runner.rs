@@ -23,11 +23,11 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     call::{
-        Failure, LogSpan, Reason,
+        LogSpan,
         waiter::{EntityWork, Waiter},
     },
     service::{
-        Batch, CallScope, Context, Envelope, Inbox, Mailbox, ServiceCore,
+        CallScope, Context, Envelope, Inbox, ServiceCore,
         actor::{
             guards::{RunState, SharedStateGuard},
             handlers::AnyState,
@@ -38,13 +38,17 @@ use crate::{
             taken_batch::TakenBatch,
             time_limit,
         },
-        lifecycle::Job,
+        incarnation::{Incarnation, IncarnationGuard},
+        job::{NamedJob, StateRef},
+        own::turn::AroundTurn,
         revision::StateLoss,
     },
 };
 
 /// A service's state, and the resources needed to run calls on it.
 pub(crate) struct CallRunner {
+    /// Dropped before the state, so that no timer or task outlives it.
+    life: IncarnationGuard,
     /// The service's state. Only running `&self` handlers clone this `Arc`, so it is unique when none runs.
     service: Arc<AnyState>,
     pub(super) run_state: Arc<RunState>,
@@ -57,25 +61,34 @@ pub(crate) struct CallRunner {
     /// The calls waiting for their keys. `None` until the first call has to wait.
     pub(super) keyed: Option<KeyedCalls>,
     /// The method of the last call of the last batch.
-    pub(super) last_method: usize,
+    last_method: usize,
     /// When that call has ended, if its handler has read the clock.
-    pub(super) ended_at: Option<Instant>,
+    ended_at: Option<Instant>,
+    /// The scope of jobs and own turns. `None` until the first of them.
+    own_scope: Option<Arc<CallScope>>,
+    pub(super) around_turn: Option<AroundTurn>,
     /// When dropped, signals the loss of the state to watchers.
     _loss: StateLoss,
 }
 
 impl CallRunner {
-    pub(super) fn new(service: AnyState, inbox: Arc<Inbox>, core: Arc<ServiceCore>, actor: Mailbox) -> Self {
-        *core.actor.lock() = Some(actor.clone());
+    pub(super) fn new(
+        service: AnyState,
+        inbox: Arc<Inbox>,
+        core: Arc<ServiceCore>,
+        life: IncarnationGuard,
+        around_turn: Option<AroundTurn>,
+    ) -> Self {
         let run_state = RunState {
             handler_ended: Notify::new(),
             has_panicked: AtomicBool::new(false),
-            actor,
+            incarnation: Arc::clone(&life.incarnation),
             remaining_batch: Mutex::new(None),
         };
         let service = Arc::new(service);
         let loss = StateLoss(Arc::clone(&core.changes));
         Self {
+            life,
             service,
             run_state: Arc::new(run_state),
             inbox,
@@ -85,7 +98,62 @@ impl CallRunner {
             keyed: None,
             last_method: 0,
             ended_at: None,
+            own_scope: None,
+            around_turn,
             _loss: loss,
+        }
+    }
+
+    #[inline]
+    pub(super) const fn incarnation(&self) -> &Arc<Incarnation> {
+        &self.life.incarnation
+    }
+
+    pub(super) fn own_scope(&mut self) -> Arc<CallScope> {
+        Arc::clone(self.own_scope.get_or_insert_with(|| CallScope::of_jobs(&self.core)))
+    }
+
+    /// Takes up to `count` calls of the queue's next batch. A member of a pool takes one.
+    #[inline]
+    pub(super) fn take_calls(&self, count: usize) -> Option<TakenBatch> {
+        let now = Instant::now();
+        let batch = self.inbox.take(now)?.in_scope_of(&self.core);
+        let mut taken = TakenBatch::new(Arc::clone(&self.inbox), batch, now);
+        if self.core.is_member() {
+            taken.keep_first(1);
+            self.inbox.notify_again();
+        } else if taken.batch.len() > count {
+            taken.keep_first(count);
+        }
+        Some(taken)
+    }
+
+    /// Puts calls back that have not started.
+    pub(super) fn return_calls(&self, taken: TakenBatch) {
+        drop(taken);
+        if self.core.is_member() {
+            self.inbox.notify_again();
+        }
+    }
+
+    /// Runs a batch. Returns whether more calls are queued.
+    ///
+    /// # Errors
+    /// A handler panicked.
+    #[inline]
+    pub(super) async fn run_calls(&mut self, taken: TakenBatch) -> Result<bool, ActorProcessingErr> {
+        let buffer = self.run(taken).await?;
+        if self.core.is_member() && self.must_wait_for_handlers() {
+            Box::pin(self.wait_until_unshared()).await;
+            self.ended_at = None;
+        }
+        Ok(self.inbox.finish(buffer, self.last_method, self.ended_at.unwrap_or_else(Instant::now)))
+    }
+
+    /// A member of a pool takes no further call while a `&self` handler runs, since another member may be idle.
+    async fn wait_until_unshared(&mut self) {
+        while self.must_wait_for_handlers() {
+            self.run_state.handler_ended.notified().await;
         }
     }
 
@@ -97,7 +165,7 @@ impl CallRunner {
         clippy::manual_async_fn,
         reason = "an `async fn` would keep the batch twice, and be slower to move"
     )]
-    pub(super) fn run(
+    fn run(
         &mut self,
         mut taken: TakenBatch,
     ) -> impl Future<Output = Result<VecDeque<Envelope>, ActorProcessingErr>> {
@@ -153,11 +221,11 @@ impl CallRunner {
 
     /// Fails if a `&self` handler has panicked.
     #[inline]
-    fn check_intact(&self) -> Result<(), ActorProcessingErr> {
+    pub(super) fn check_intact(&self) -> Result<(), ActorProcessingErr> {
         if self.run_state.has_panicked.load(Ordering::Acquire) { Err(panicked()) } else { Ok(()) }
     }
 
-    fn hold_state(&self) -> SharedStateGuard {
+    pub(super) fn hold_state(&self) -> SharedStateGuard {
         SharedStateGuard { service: Some(Arc::clone(&self.service)), run_state: Arc::clone(&self.run_state) }
     }
 
@@ -166,7 +234,7 @@ impl CallRunner {
     ///
     /// # Errors
     /// A handler panicked.
-    fn run_shared(&mut self, taken: TakenBatch) -> Result<TakenBatch, ActorProcessingErr> {
+    pub(super) fn run_shared(&mut self, taken: TakenBatch) -> Result<TakenBatch, ActorProcessingErr> {
         let (held, calls) = (self.hold_state(), taken.batch.len());
         let mut turn = AnyState::shared_turn(held, taken, self.spare_future.take());
         let began = self.parallel.as_ref().map(|parallel| (parallel, Instant::now()));
@@ -183,7 +251,7 @@ impl CallRunner {
         match polled {
             Poll::Ready(true) => self.spare_future = Some(turn),
             Poll::Ready(false) => return Err(panicked()),
-            Poll::Pending => shared_turn::spawn(turn, &self.core, self.run_state.actor.clone()),
+            Poll::Pending => shared_turn::spawn(turn, &self.core, self.incarnation().actor.clone()),
         }
         Ok(rest)
     }
@@ -209,73 +277,33 @@ impl CallRunner {
         time_limit::apply(&self.core, service.exclusive_turn(taken)).await
     }
 
-    /// Waits until the call or job `next` can have the state for itself.
-    async fn wait_for_handlers(&mut self, next: &'static str) {
-        let core = Arc::clone(&self.core);
-        let _blocking = core.block(next, false);
-        while self.must_wait_for_handlers() {
-            if let Some(call) = self.inbox.take_overtaking() {
-                self.run_overtaking(call);
-                continue;
-            }
-            tokio::select! {
-                biased;
-                () = self.run_state.handler_ended.notified() => {}
-                () = self.inbox.overtaken.notified() => {}
-            }
-        }
-    }
-
-    /// Starts a `&self` call out of order, because a running handler waits for it.
-    #[cold]
-    fn run_overtaking(&mut self, mut batch: Batch) {
-        if let Some(call) = batch.calls.front_mut().filter(|call| call.waits_for_key()) {
-            let labels = &mut call.conditions.head.labels;
-            // The result of a claim is a message, which the waiting actor cannot handle.
-            let Some(Ok(Some(held))) = labels.key().map(|key| self.core.keys().enter_now(key.text())) else {
-                let detail =
-                    "calls wait for each other in a cycle, in which the service cannot claim this call's key";
-                return self.inbox.refuse(batch, &Failure::not_executed(Reason::TooManyHops, detail));
-            };
-            labels.hold_key(Box::new(held));
-        }
-        let taken = TakenBatch::new(Arc::clone(&self.inbox), batch.in_scope_of(&self.core), Instant::now());
-        // A panic ends the wait for the handlers, after which `check_intact` reports it.
-        drop(self.run_shared(taken));
-    }
-
     /// Like [`run_job`](Self::run_job), but exceeding the service's time limit counts as a panic.
     pub(super) async fn run_limited_job(
         &mut self,
-        name: &'static str,
-        job: &dyn for<'a> Job<'a, AnyState>,
+        job: &NamedJob,
     ) -> Result<Result<(), String>, ActorProcessingErr> {
         let core = Arc::clone(&self.core);
-        time_limit::apply(&core, Box::pin(self.run_job(name, job))).await
+        time_limit::apply(&core, Box::pin(self.run_job(job))).await
     }
 
-    /// Runs a lifecycle job on the state, after all `&self` handlers have finished.
+    /// Runs a `started` or `stopping` job on the state, after all `&self` handlers have finished.
     ///
     /// # Errors
     /// The outer error means that the job or a handler panicked. The inner error is the one that the job
     /// returned.
-    pub(super) async fn run_job(
-        &mut self,
-        name: &'static str,
-        job: &dyn for<'a> Job<'a, AnyState>,
-    ) -> Result<Result<(), String>, ActorProcessingErr> {
-        self.wait_for_handlers(name).await;
+    pub(super) async fn run_job(&mut self, job: &NamedJob) -> Result<Result<(), String>, ActorProcessingErr> {
+        let name = job.name();
+        if self.must_wait_for_handlers() {
+            Box::pin(self.wait_for_handlers(name)).await;
+        }
         self.check_intact()?;
-        let (caller, core) = (self.core.host.as_caller(), Arc::clone(&self.core));
-        // A job runs as this node itself, not on behalf of a CLI client (`guest`).
-        let scope = CallScope { caller, guest: None, core, replies: None };
-        let context = Context::new(Arc::new(scope), Instant::now());
+        let context = Context::new(self.own_scope(), Instant::now(), self.incarnation().number);
         let _blocking = self.core.block(name, true);
         let service = exclusive_state(&mut self.service);
         // Call the job inside the future, so that a panic is also caught if a closure does work before it
         // returns its future.
         let mut running = pin!(async {
-            let running = job.run(service, &context);
+            let running = job.start(StateRef::Exclusive(service.as_any_mut()), &context);
             let core = context.core();
             // An activation marks the calls of its entity's jobs.
             if core.has_entities {
@@ -295,19 +323,19 @@ impl CallRunner {
         Arc::get_mut(&mut self.service).is_none() && !self.run_state.has_panicked.load(Ordering::Acquire)
     }
 
-    /// Returns the calls that wait for a thread to the inbox, so that they run on the next state.
-    pub(super) fn hand_back_queued(&self) {
-        self.parallel.as_ref().inspect(|parallel| parallel.hand_back());
+    /// Exclusive access to the state. No `&self` call may be running.
+    pub(super) fn exclusive_state(&mut self) -> &mut AnyState {
+        exclusive_state(&mut self.service)
     }
 }
 
 impl Drop for CallRunner {
+    /// Returns the calls that wait for a thread to the inbox, so that they run on the next state.
     fn drop(&mut self) {
-        self.hand_back_queued();
+        self.parallel.as_ref().inspect(|parallel| parallel.hand_back());
     }
 }
 
-/// Exclusive access to the state. No `&self` call may be running.
 fn exclusive_state(held: &mut Arc<AnyState>) -> &mut AnyState {
     Arc::get_mut(held).expect("no `&self` call may be running")
 }

@@ -21,7 +21,7 @@ use crate::{
     service::{
         Context, Mailbox, Serve, ServiceCore,
         actor::{
-            ServiceMessage,
+            ServiceMessage, deferred,
             guards::{SharedStateGuard, StartedOneWays},
             handlers::AnyState,
             polling::poll_handler,
@@ -60,9 +60,10 @@ pub(super) fn run<C: Serve<S>, S>(
         let held = &held;
         let (service, run_state) = (typed(held.state()), &held.run_state);
         let scope = Arc::clone(&taken.batch.scope);
-        // Declare the call's inbox slot here so that it is released last, after the handler is dropped.
-        let mut slot;
-        let mut context = Context::new(Arc::clone(&scope), taken.batch.queued_at);
+        // The slot of a call that has had to wait. Declared here, so that it is released after the handler is dropped.
+        let mut slot = None;
+        let mut context =
+            Context::new(Arc::clone(&scope), taken.batch.queued_at, run_state.incarnation.number);
         let mut one_way = StartedOneWays::new(&scope);
         let finish_call = |is_state_intact: bool, context: &Context, one_way: &mut StartedOneWays<'_>| {
             if is_state_intact {
@@ -80,35 +81,52 @@ pub(super) fn run<C: Serve<S>, S>(
         let mut is_state_intact = true;
         // The deadline, retry budget and trace that a handler's nested calls inherit.
         let mut inherited = Inherited::new(None, Allowance::USUAL);
-        while is_state_intact && let Some(method) = taken.next_method(false) {
-            one_way.started += u64::from(method.one_way);
-            taken.enter_next(&mut context, &mut inherited);
-            let mut handler = pin!(C::shared(service, &context, taken.take_entered().into_typed::<C>()));
-            let mut poll = |cx: &mut TaskContext<'_>| {
-                poll_handler(handler.as_mut(), cx, &mut inherited, &context).map(Result::ok)
-            };
-            let first = poll(&mut TaskContext::from_waker(Waker::noop()));
-            if let Poll::Ready(returned) = first {
+        // Left when a call has had to wait, and has ended in its own task.
+        'batch: {
+            while is_state_intact && let Some(method) = taken.next_method(false) {
+                one_way.started += u64::from(method.one_way);
+                taken.enter_next(&mut context, &mut inherited);
+                let returned = {
+                    let mut handler =
+                        pin!(C::shared(service, &context, taken.take_entered().into_typed::<C>()));
+                    let mut poll = |cx: &mut TaskContext<'_>| {
+                        poll_handler(handler.as_mut(), cx, &mut inherited, &context).map(Result::ok)
+                    };
+                    let first = poll(&mut TaskContext::from_waker(Waker::noop()));
+                    if let Poll::Ready(returned) = first {
+                        returned
+                    } else {
+                        one_way.report_handled();
+                        let _running = RunningCall::of_turn(&context, taken.last_method);
+                        let slot = slot.insert(taken.take_current_slot());
+                        // A one-way send keeps its slot, which slows its sender.
+                        let parkable = (!method.one_way).then_some(slot);
+                        run_state.return_batch(taken);
+                        pending_once().await;
+                        tokio::select! {
+                            biased;
+                            returned = poll_fn(poll) => {
+                                is_state_intact = finish_call(returned.is_some(), &context, &mut one_way);
+                            }
+                            // The caller abandoned the call, so the handler is dropped.
+                            () = wait_until_abandoned(&context, parkable) => {}
+                        };
+                        break 'batch;
+                    }
+                };
+                if inherited.is_deferred() {
+                    deferred::continue_call(&mut context, &mut inherited, taken.take_current_slot());
+                }
                 inherited.end();
                 is_state_intact = finish_call(returned.is_some(), &context, &mut one_way);
                 taken.now = returned.flatten();
-                continue;
             }
-            one_way.report_handled();
-            let _running = RunningCall::of_turn(&context, taken.last_method);
-            slot = taken.take_current_slot();
-            // A one-way send keeps its slot, which slows its sender.
-            let parkable = (!method.one_way).then_some(&mut slot);
             run_state.return_batch(taken);
-            pending_once().await;
-            return tokio::select! {
-                biased;
-                returned = poll_fn(poll) => finish_call(returned.is_some(), &context, &mut one_way),
-                // The caller abandoned the call, so the handler is dropped.
-                () = wait_until_abandoned(&context, parkable) => true,
-            };
+            return is_state_intact;
         }
-        run_state.return_batch(taken);
+        if let Some(slot) = slot.filter(|_| inherited.is_deferred()) {
+            deferred::continue_call(&mut context, &mut inherited, slot);
+        }
         is_state_intact
     }
 }
@@ -140,7 +158,10 @@ fn pending_once() -> impl Future<Output = ()> {
 }
 
 /// Resolves when the caller cancels the call, or [`GRACE`] after the deadline. Meanwhile, parks the slot.
-fn wait_until_abandoned<'a>(context: &'a Context, slot: Option<&'a mut OccupiedSlot>) -> BoxFuture<'a, ()> {
+pub(super) fn wait_until_abandoned<'a>(
+    context: &'a Context,
+    slot: Option<&'a mut OccupiedSlot>,
+) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let late = async {
             if let Some(slot) = slot {

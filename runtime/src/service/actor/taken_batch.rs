@@ -66,6 +66,17 @@ impl TakenBatch {
         split
     }
 
+    /// Returns all but the first `count` calls to the queue.
+    #[cold]
+    pub(super) fn keep_first(&mut self, count: usize) {
+        self.next_call();
+        if self.batch.len() > count {
+            let mut rest = self.batch.split_off();
+            self.batch.calls = rest.calls.drain(..count.min(rest.calls.len())).collect();
+            self.inbox.put_back(rest);
+        }
+    }
+
     /// Returns the next call, decoding it if necessary. One-way sends that fail to decode are rejected and
     /// skipped.
     #[inline]

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use ractor::ActorProcessingErr;
 use tokio::{
     sync::oneshot,
+    task::coop::consume_budget,
     time::{Instant, timeout},
 };
 
@@ -21,13 +22,12 @@ use crate::{
     call::waiter::{EntityWork, StoppingHook, Waiter},
     service::{
         Inbox, Mailbox, Recipient, ServiceCore,
-        actor::{ServiceMessage, ServiceState, panicked},
+        actor::{ServiceMessage, ServiceState, factory::StateDefinition},
         entities::{
-            EntityDefinition, Event, ManagerParts, ManagerSignals, absences::Staleness,
-            passivations::STOPPING_HOOK_TIMEOUT,
+            Event, ManagerParts, ManagerSignals, absences::Staleness, passivations::STOPPING_HOOK_TIMEOUT,
         },
     },
-    task::{self, Panic},
+    task,
     time::duration::HumanDuration,
 };
 
@@ -37,14 +37,14 @@ const RELOAD_BACKOFF: Duration = Duration::from_secs(1);
 /// One activation of an entity, from the creation of its state to its `stopping` hook or a panic.
 pub(super) struct Activation {
     key: Arc<str>,
-    definition: Arc<EntityDefinition>,
+    definition: Arc<StateDefinition>,
     inbox: Arc<Inbox>,
     /// State shared by the calls of this activation.
     core: Arc<ServiceCore>,
     /// The service that the entity belongs to. Entity tasks are dropped when it stops.
     service: Arc<ServiceCore>,
     signals: Arc<ManagerSignals>,
-    /// Timeout of the `started` hook.
+    /// Timeout of the factory and the `started` jobs together.
     start_timeout: Duration,
     task_state: Mutex<TaskState>,
 }
@@ -64,26 +64,25 @@ struct TaskState {
 }
 
 impl Activation {
-    /// Activates the entity with this key. An event reports when the activation stops.
+    /// Activates the entity of `core`. An event reports when the activation stops.
     pub(super) fn begin(
-        key: &Arc<str>,
+        core: ServiceCore,
         inbox: &Arc<Inbox>,
         parts: &ManagerParts,
         signals: &Arc<ManagerSignals>,
-        epoch: u64,
         start_timeout: Duration,
     ) -> Arc<Self> {
         let activation = Arc::new(Self {
-            key: Arc::clone(key),
+            key: Arc::clone(core.entity().expect("the core is an entity's")),
             definition: Arc::clone(&parts.definition),
             inbox: Arc::clone(inbox),
-            core: Arc::new(parts.core.of_entity(key, epoch)),
+            core: Arc::new(core),
             service: Arc::clone(&parts.core),
             signals: Arc::clone(signals),
             start_timeout,
             task_state: Mutex::default(),
         });
-        let _is_new = Arc::clone(&activation).take(ServiceMessage::Start);
+        let _is_new = Arc::clone(&activation).take(ServiceMessage::Work);
         activation
     }
 
@@ -140,7 +139,7 @@ impl Activation {
         let result = loop {
             let Some(message) = self.next_message(&mut state) else { return };
             match self.handle(&mut state, message).await {
-                Ok(false) => {}
+                Ok(false) => consume_budget().await,
                 Ok(true) => break Ok(()),
                 Err(why) => break Err(why.to_string()),
             }
@@ -148,7 +147,6 @@ impl Activation {
         self.task_state.lock().has_ended = true;
         // Drop the state before the key is released. A panic in its destructor is ignored.
         drop(catch_unwind(AssertUnwindSafe(move || drop(state))));
-        self.core.tasks.end();
         // Ignore a send error, which means that the service has stopped.
         drop(self.signals.events.send(Event::Ended(Arc::clone(&self.key), result)).await);
     }
@@ -176,7 +174,7 @@ impl Activation {
             return Ok(true);
         }
         let Some(service_state) = state else {
-            Box::pin(self.start(state.insert(self.create_state()?))).await?;
+            Box::pin(self.start(state)).await?;
             return Ok(false);
         };
         let is_stop = matches!(message, ServiceMessage::Stop(_));
@@ -185,23 +183,29 @@ impl Activation {
         {
             return Ok(true);
         }
-        match message {
-            ServiceMessage::Work => service_state.handle(message, self.mailbox()).await?,
-            ServiceMessage::Stop(_) => return Box::pin(self.stop(service_state)).await,
-            _ => self.waiter(None).run(Box::pin(service_state.handle(message, self.mailbox()))).await?,
+        if is_stop {
+            return Box::pin(self.stop(service_state)).await;
         }
+        service_state.handle(message).await?;
         Ok(false)
     }
 
-    async fn start(self: &Arc<Self>, state: &mut ServiceState) -> Result<(), ActorProcessingErr> {
-        let starting = self.waiter(None).run(state.handle(ServiceMessage::Start, self.mailbox()));
-        timeout(self.start_timeout, starting).await.map_err(|_elapsed| {
-            let name = self.definition.lifecycle.started.as_ref().map_or("", |job| job.name);
-            format!(
-                "its job `{name}` at the start did not finish within {}",
-                HumanDuration(self.start_timeout)
-            )
+    /// Creates the state, and runs its `started` jobs.
+    async fn start(self: &Arc<Self>, state: &mut Option<ServiceState>) -> Result<(), ActorProcessingErr> {
+        let starting = self.waiter(None).run(async {
+            let created =
+                ServiceState::create(&self.definition, &self.inbox, &self.core, self.mailbox()).await;
+            state.insert(created.map_err(|failure| failure.to_members())?).start().await
+        });
+        let started = timeout(self.start_timeout, starting).await;
+        started.map_err(|_elapsed| {
+            let step = match self.definition.lifecycle.started.last().filter(|_| state.is_some()) {
+                Some(job) => format!("job `{}` at the start", job.name()),
+                None => "factory".to_owned(),
+            };
+            format!("its {step} did not finish within {}", HumanDuration(self.start_timeout))
         })??;
+        self.inbox.attach(self.mailbox());
         self.task_state.lock().is_fenced =
             self.core.activation.as_ref().is_some_and(|activation| activation.uses_epoch.load(Acquire));
         // Ignore a send error, which means that the service has stopped.
@@ -217,7 +221,7 @@ impl Activation {
         // Skip the `stopping` hook if the state is certainly stale and not fenced, because the hook would
         // overwrite what the other activation saved.
         if is_fenced || !is_certain {
-            let saved = self.waiter(None).run(service_state.run_stopping_hook(STOPPING_HOOK_TIMEOUT)).await?;
+            let saved = self.waiter(None).run(service_state.stop(STOPPING_HOOK_TIMEOUT)).await?;
             if saved.is_err() && !is_certain && !self.core.is_discarded() {
                 self.task_state.lock().reload_failed_at = Some(Instant::now());
                 return Ok(false);
@@ -246,7 +250,7 @@ impl Activation {
         let failed = if self.inbox.waiting() > 0 || service_state.is_used() {
             None
         } else {
-            match waiter.run(service_state.run_stopping_hook(STOPPING_HOOK_TIMEOUT)).await? {
+            match waiter.run(service_state.stop(STOPPING_HOOK_TIMEOUT)).await? {
                 Ok(()) => return Ok(true),
                 Err(_why) if self.core.is_discarded() => return Ok(true),
                 // Stay active, so that the unsaved state is kept.
@@ -256,16 +260,6 @@ impl Activation {
         // Ignore a send error, which means that the service has stopped.
         drop(self.signals.events.send(Event::StopDeferred(Arc::clone(&self.key), failed)).await);
         Ok(false)
-    }
-
-    fn create_state(self: &Arc<Self>) -> Result<ServiceState, ActorProcessingErr> {
-        let EntityDefinition { factory, lifecycle } = &*self.definition;
-        let service_state = catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|payload| {
-            self.core.calls.report_panic(&Panic::of(&*payload));
-            panicked()
-        })??;
-        let (inbox, core) = (Arc::clone(&self.inbox), Arc::clone(&self.core));
-        Ok(ServiceState::new(service_state, inbox, core, lifecycle.clone(), self.mailbox()))
     }
 }
 

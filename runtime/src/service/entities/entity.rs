@@ -1,11 +1,10 @@
 //! The manager's entry for one entity: its lifecycle phase, and when it was last used.
 
 use std::{
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use qmesh_transport::Backoff;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -15,7 +14,7 @@ use crate::{
     limit::Limiter,
     service::{
         Inbox,
-        entities::{ManagerParts, ManagerSignals, absences::Staleness, activation::Activation},
+        entities::{ManagerParts, ManagerSignals, absences::Staleness, activation::Activation, usage::Usage},
         keys::HeldKey,
     },
     supervisor::{RestartHistory, RestartPolicy},
@@ -60,7 +59,7 @@ pub(super) struct Entity {
     /// attempt.
     attempts: Option<Box<StartAttempts>>,
     activation: Option<Arc<Activation>>,
-    usage: Arc<Usage>,
+    pub(super) usage: Arc<Usage>,
     failures: RestartHistory,
     /// Set while the `stopping` hook keeps failing.
     unsaved: Option<SaveRetries>,
@@ -98,24 +97,6 @@ pub(super) enum Phase {
     Inactive,
 }
 
-/// Tracks the calls that are using an entity.
-#[derive(Debug)]
-struct Usage {
-    key: Arc<str>,
-    signals: Arc<ManagerSignals>,
-    calls: Mutex<CallCount>,
-    /// The hold on the key. It is released when the entity is gone and its last call has finished.
-    held: OnceLock<HeldKey>,
-}
-
-#[derive(Debug)]
-struct CallCount {
-    count: usize,
-    idle_since: Instant,
-    /// Whether the manager is waiting for the last call to finish.
-    notify_when_idle: bool,
-}
-
 /// When an activation started, and when calls last used it.
 #[derive(Debug, Default)]
 pub(super) struct Activity {
@@ -130,10 +111,6 @@ struct SaveRetries {
     count: u32,
 }
 
-/// Marks an entity as in use by a call until dropped.
-#[derive(Debug)]
-pub(super) struct UseGuard(Arc<Usage>);
-
 /// The period in which an entity rejects calls after too many failures.
 #[derive(Debug)]
 struct Lockout {
@@ -144,9 +121,6 @@ struct Lockout {
 impl Entity {
     /// Creates the entry for a key that is not claimed yet. Its calls use the slots of `inbox`.
     pub(super) fn new(key: &Arc<str>, inbox: &Inbox, signals: &Arc<ManagerSignals>) -> Self {
-        let calls = CallCount { count: 0, idle_since: Instant::now(), notify_when_idle: false };
-        let (calls, held) = (Mutex::new(calls), OnceLock::new());
-        let usage = Usage { key: Arc::clone(key), signals: Arc::clone(signals), calls, held };
         Self {
             key: Arc::clone(key),
             inbox: Arc::new(inbox.of_entity()),
@@ -158,7 +132,7 @@ impl Entity {
             refused_runs: 0,
             attempts: None,
             activation: None,
-            usage: Arc::new(usage),
+            usage: Arc::new(Usage::new(key, &signals.unused)),
             failures: RestartHistory::default(),
             unsaved: None,
             loss_reason: None,
@@ -167,13 +141,13 @@ impl Entity {
     }
 
     /// Handles a successful claim: stores the hold on the key, and activates the entity.
-    pub(super) fn claimed(&mut self, held: HeldKey, parts: &ManagerParts) {
+    pub(super) fn claimed(&mut self, held: HeldKey, parts: &ManagerParts, signals: &Arc<ManagerSignals>) {
         // Ignore the error if a hold is already stored, as it is for an entity that reclaims its key.
         let _is_first = self.usage.held.set(held);
-        self.activate(parts);
+        self.activate(parts, signals);
     }
 
-    pub(super) fn activate(&mut self, parts: &ManagerParts) {
+    pub(super) fn activate(&mut self, parts: &ManagerParts, signals: &Arc<ManagerSignals>) {
         (self.phase, self.unsaved) = (Phase::Active, None);
         let since = Instant::now();
         let first =
@@ -182,14 +156,8 @@ impl Entity {
         attempts.since = since;
         let epoch = parts.core.host.next_epoch(parts.activations.history().last_of(&self.key));
         parts.activations.begin(&self.key, Activity { epoch, usage: Arc::downgrade(&self.usage) });
-        self.activation = Some(Activation::begin(
-            &self.key,
-            &self.inbox,
-            parts,
-            &self.usage.signals,
-            epoch,
-            attempts.limit,
-        ));
+        let core = parts.core.of_entity(&self.key, epoch, Arc::downgrade(&self.usage));
+        self.activation = Some(Activation::begin(core, &self.inbox, parts, signals, attempts.limit));
     }
 
     /// Records that the activation has started successfully.
@@ -332,28 +300,9 @@ impl Entity {
         let detail = format!("the queue of the entity `{}` is full: it has {queue} calls", self.key);
         Some(Failure::not_executed(Reason::Overloaded, detail))
     }
-
-    /// Counts a call, until the returned value is dropped.
-    pub(super) fn begin_use(&self) -> UseGuard {
-        self.usage.calls.lock().count += 1;
-        UseGuard(Arc::clone(&self.usage))
-    }
-
-    /// When the entity became idle. `None` while a call is using it.
-    pub(super) fn idle_since(&self) -> Option<Instant> {
-        let calls = self.usage.calls.lock();
-        (calls.count == 0).then_some(calls.idle_since)
-    }
-
-    /// Returns whether calls are using the entity. If so, the manager is notified when the last one finishes.
-    pub(super) fn notify_after_last_call(&self) -> bool {
-        let mut calls = self.usage.calls.lock();
-        calls.notify_when_idle = calls.count > 0;
-        calls.notify_when_idle
-    }
 }
 
-// === impl Activity, UseGuard ===
+// === impl Activity ===
 
 impl Activity {
     /// Returns the time at which a call last used the entity, expressed as an epoch (epochs count
@@ -361,23 +310,7 @@ impl Activity {
     /// Idle time is excluded, so that an activation that was merely idle during a process pause does not
     /// supersede a later activation.
     pub(super) fn last_epoch(&self, now: u64) -> u64 {
-        let idle =
-            self.usage.upgrade().map_or(Duration::ZERO, |usage| usage.calls.lock().idle_since.elapsed());
+        let idle = self.usage.upgrade().map_or(Duration::ZERO, |usage| usage.last_used().elapsed());
         now.saturating_sub(micros(idle)).max(self.epoch)
-    }
-}
-
-impl Drop for UseGuard {
-    fn drop(&mut self) {
-        let Usage { key, signals, calls, .. } = &*self.0;
-        let notify_when_idle = {
-            let mut calls = calls.lock();
-            (calls.count, calls.idle_since) = (calls.count - 1, Instant::now());
-            calls.count == 0 && std::mem::take(&mut calls.notify_when_idle)
-        };
-        if notify_when_idle {
-            signals.unused.lock().push(Arc::clone(key));
-            signals.called.notify_one();
-        }
     }
 }

@@ -139,7 +139,7 @@ impl EntityManager {
                         self.wake_singleton();
                     }
                 }
-                () = signals.called.notified() => self.dispatch_queued_calls(),
+                () = signals.unused.called.notified() => self.dispatch_queued_calls(),
             }
             self.start_passivations();
             self.parts.activations.count(self.entities.len(), self.passivations.unsaved());
@@ -175,7 +175,7 @@ impl EntityManager {
         {
             self.passivations.prioritize(key);
         }
-        let unused = std::mem::take(&mut *self.signals.unused.lock());
+        let unused = std::mem::take(&mut *self.signals.unused.keys.lock());
         for key in unused {
             self.passivations.add(key);
         }
@@ -187,7 +187,7 @@ impl EntityManager {
             self.dispatch(&batch, envelope, now);
         }
         if inbox.finish(std::mem::take(&mut batch.calls), last_method, Instant::now()) {
-            self.signals.called.notify_one();
+            self.signals.unused.called.notify_one();
         }
     }
 
@@ -217,7 +217,7 @@ impl EntityManager {
         if let Some(waiter) = waiter {
             entity.inbox.add_nested(&batch.scope, &mut envelope, waiter, Some(key));
         }
-        let mut hold: KeyHold = Box::new(entity.begin_use());
+        let mut hold: KeyHold = Box::new(entity.usage.begin_call());
         if let Some(on_queued) = &self.parts.on_queued
             && let Some(metadata) = envelope.conditions.head.labels.metadata()
             && envelope.is_exclusive()
@@ -289,7 +289,7 @@ impl EntityManager {
         self.evict_if_full()?;
         let mut entity = Entity::new(key, &self.parts.inbox, &self.signals);
         match self.parts.core.keys().enter_now(key)? {
-            Some(held) => entity.claimed(held, &self.parts),
+            Some(held) => entity.claimed(held, &self.parts, &self.signals),
             None => self.claim(key),
         }
         self.entities.insert(Arc::clone(key), entity);
@@ -313,7 +313,7 @@ impl EntityManager {
             self.parts.core.keys().reclaim(key);
             self.claim(key);
         } else {
-            entity.activate(&self.parts);
+            entity.activate(&self.parts, &self.signals);
         }
         self.watch_deadline(key, Instant::now());
     }
@@ -352,7 +352,7 @@ impl EntityManager {
             .entities
             .iter()
             .filter(|(key, entity)| entity.phase != Phase::Stopping && !self.passivations.has(key));
-        candidates.filter_map(|(key, entity)| Some((key, entity.idle_since()?)))
+        candidates.filter_map(|(key, entity)| Some((key, entity.usage.idle_since()?)))
     }
 
     fn handle(&mut self, event: Event) {
@@ -382,7 +382,7 @@ impl EntityManager {
         // again.
         let entity = self.entities.get_mut(key).filter(|entity| entity.phase == Phase::Claiming);
         match (entity, claimed) {
-            (Some(entity), Ok(held)) => entity.claimed(held, &self.parts),
+            (Some(entity), Ok(held)) => entity.claimed(held, &self.parts, &self.signals),
             (Some(_), Err(failure)) => self.remove(key, &failure),
             (None, _) => {}
         }
@@ -481,6 +481,7 @@ impl EntityManager {
         for key in std::mem::take(&mut self.leaving).difference(&foreign_keys) {
             if let Some(entity) = self.entities.get_mut(key) {
                 entity.is_leaving = false;
+                entity.usage.stay();
             }
         }
         for key in shuffled(foreign_keys) {
@@ -508,7 +509,9 @@ impl EntityManager {
         self.parts.activations.inboxes.prune();
         let surplus = self.entities.len().saturating_sub(settings.active.max());
         let unsaved = self.entities.values_mut().filter(|entity| {
-            entity.phase == Phase::Active && entity.idle_since().is_some() && entity.is_unsaved_for_long(now)
+            entity.phase == Phase::Active
+                && entity.usage.idle_since().is_some()
+                && entity.is_unsaved_for_long(now)
         });
         for entity in unsaved.take(surplus) {
             entity.discard_unsaved(&self.parts.activations.unsaved().why);
@@ -522,9 +525,9 @@ impl EntityManager {
             let must_stop = entity.is_leaving || self.is_stopping;
             match entity.phase {
                 // Skip the passivation, because a call has arrived since it was queued.
-                _ if !must_stop && entity.idle_since().is_none() => entity.cancel_save_retries(),
+                _ if !must_stop && entity.usage.idle_since().is_none() => entity.cancel_save_retries(),
                 // Calls are still running. The passivation is queued again after the last one.
-                Phase::Active if entity.notify_after_last_call() => {}
+                Phase::Active if entity.usage.notify_after_last_call() => {}
                 Phase::Active => {
                     entity.passivate();
                     self.passivations.begin(passivation);

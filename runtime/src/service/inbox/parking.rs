@@ -79,10 +79,10 @@ impl OccupiedSlot {
         Self { inbox, method, is_parked: false }
     }
 
-    /// Call this once, when the handler starts to wait. Cancel safe.
+    /// Call this when the handler or its deferred reply starts to wait. Cancel safe.
     pub(crate) async fn park_if_crowded(&mut self) {
         let inbox = &*self.inbox;
-        let Some(limits) = &inbox.limits else { return };
+        let Some(limits) = inbox.limits.as_ref().filter(|_| !self.is_parked) else { return };
         let max = limits.waiting.max();
         if max == 0 || inbox.occupied() <= inbox.capacity / 2 {
             return;

@@ -18,8 +18,8 @@ impl Context {
     /// # async fn answers() -> bool { true }
     /// # struct Shop;
     /// # impl Shop {
-    /// /// For `Server::every`.
-    /// async fn check(&mut self, cx: &Context) {
+    /// /// For `Server::every`. It takes `&self`, so that it neither waits for calls nor delays them.
+    /// async fn check(&self, cx: &Context) {
     ///     cx.readiness().set(answers().await);
     /// }
     /// # }
@@ -28,7 +28,7 @@ impl Context {
     /// To wait for something at startup, use a [warm-up](crate::Server::ready_when) instead.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
-        Readiness(Arc::downgrade(self.core()))
+        Readiness(Arc::downgrade(self.core().pool.as_ref().unwrap_or_else(|| self.core())))
     }
 }
 

@@ -37,6 +37,17 @@ impl WarmUpHook {
         }))
     }
 
+    /// Runs `next` after this warm-up has succeeded.
+    pub(crate) fn then(self, next: Self) -> Self {
+        Self(Arc::new(move |context| {
+            let (first, next) = ((self.0)(context.clone()), next.clone());
+            Box::pin(async move {
+                first.await?;
+                (next.0)(context).await
+            })
+        }))
+    }
+
     /// Runs the warm-up to completion.
     ///
     /// # Errors

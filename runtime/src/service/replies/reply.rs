@@ -150,6 +150,9 @@ impl<T: 'static, E: 'static> Reply<T, E> {
     /// Responds with the handler's result. The two `Form`s contain the functions that encode the value and
     /// the error.
     pub fn answer(mut self, answer: Result<T, E>, (value, error): (Form<T>, Form<E>)) {
+        if let Some(failure) = inherited::misuse() {
+            return self.answer_with_failure(failure);
+        }
         // Record the result in the state of the current handler, for telemetry.
         inherited::answered(answer.is_ok());
         if let Err(own) = &answer {

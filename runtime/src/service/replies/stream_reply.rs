@@ -127,6 +127,9 @@ impl<A: Answers> StreamReply<A> {
     /// Responds with the handler's result. `forms` contains the functions that encode the value and the
     /// error.
     pub fn answer(mut self, answer: Result<A::Value, A::Error>, forms: (A::Form, Form<A::Error>)) {
+        if let Some(failure) = inherited::misuse() {
+            return self.answer_with_failure(failure);
+        }
         inherited::answered(answer.is_ok());
         if let Err(own) = &answer {
             forms.1.check_for_uncaught(own);

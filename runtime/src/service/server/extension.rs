@@ -29,7 +29,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         (server, *extension.downcast().expect("a server has one kind of extension"))
     }
 
-    pub(crate) const fn lifecycle_mut(&mut self) -> &mut Lifecycle<S> {
+    pub(crate) const fn lifecycle_mut(&mut self) -> &mut Lifecycle {
         &mut self.lifecycle
     }
 

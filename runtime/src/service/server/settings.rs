@@ -4,6 +4,7 @@ use std::{any::Any, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_discovery::ServiceRecord;
+use tokio::sync::oneshot;
 
 use crate::{
     call::{Method, key},
@@ -25,6 +26,8 @@ use crate::{
 
 /// Default idle time after which an entity is passivated.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum states in a pool.
+const POOL_MAX: usize = 1024;
 
 /// The settings of a server.
 pub(crate) struct Settings {
@@ -34,6 +37,8 @@ pub(crate) struct Settings {
     pub(super) idle_timeout: Duration,
     pub(super) entities_max: usize,
     pub(super) placement: Placement,
+    /// The number of states, if the service has a pool.
+    pub(super) pool: Option<usize>,
     /// The maximum number of queued and running calls.
     pub(super) queue: Option<usize>,
     /// The maximum number of calls that wait in their handlers without a slot.
@@ -93,6 +98,9 @@ pub(crate) enum ServiceStartError {
     /// The exclusive timeout is zero.
     #[error("every handler that waits would restart it: give `exclusive_timeout` a time above zero")]
     NoTime,
+    /// The pool cannot be created.
+    #[error("a pool has 1 to {POOL_MAX} states, and its service has no entities")]
+    InvalidPool,
     /// The service cannot be inspected.
     #[error(
         "`inspection` needs a method `inspect(&self, request: Request)` or `findings(&self)`, with exactly these \
@@ -132,6 +140,8 @@ pub(crate) trait Extension: Any + Send + Sync {
 pub(crate) struct SpawnableService {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(crate) spawn: Spawn,
+    /// Set if the program waits for the first state, and gets the error of its factory.
+    pub(crate) first_state: Option<oneshot::Receiver<Result<(), String>>>,
 }
 
 impl Settings {
@@ -142,6 +152,7 @@ impl Settings {
             idle_timeout: IDLE_TIMEOUT,
             entities_max: Limit::ActiveEntities.default_max(),
             placement,
+            pool: None,
             queue: None,
             waiting: None,
             restart: None,
@@ -202,6 +213,11 @@ impl dyn AnyServer {
         }
         if settings.is_internal && settings.described.as_ref().is_some_and(|it| !it.methods.is_empty()) {
             return Err(ServiceStartError::NotInternal);
+        }
+        if let Some(size) = settings.pool
+            && (settings.placement != Placement::PerInstance || !(1..=POOL_MAX).contains(&size))
+        {
+            return Err(ServiceStartError::InvalidPool);
         }
         if settings.exclusive_timeout == Some(Duration::ZERO) {
             return Err(ServiceStartError::NoTime);

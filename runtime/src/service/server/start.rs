@@ -6,26 +6,25 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use ractor::{Actor, ActorCell};
+use tokio::sync::oneshot;
 
 use super::settings::{Placement, Settings, SpawnableService};
 use crate::{
     limit::Limit,
     service::{
         Endpoint, StoreStatus,
-        actor::{AnyState, ServiceActor, ServiceArguments},
+        actor::{factory::StateDefinition, instance::Instance, pool},
         blocking::BlockingCalls,
         context::{ServiceCore, ServiceFields},
         deadlocks::graph::PermitQueue,
-        entities::{self, Activations, EntityDefinition, EntitySettings, ManagerParts},
+        entities::{self, Activations, EntitySettings, ManagerParts},
         host::Host,
         inbox::Inbox,
         lifecycle::tasks,
-        lifecycle::{Factory, Lifecycle},
+        state::StateType,
     },
-    supervisor::{Work, looper},
+    supervisor::{Work, looper, looper_with_errors},
     task::{Executor, Tasks},
     telemetry::{ServiceTelemetry, history::MethodHistories},
     time::rate_limit::RateLimit,
@@ -40,8 +39,8 @@ const JOB_EVENTS: u32 = 16;
 /// A server whose types are erased.
 pub(super) struct Definition {
     pub(super) settings: Settings,
-    pub(super) factory: Factory<AnyState>,
-    pub(super) lifecycle: Lifecycle<AnyState>,
+    pub(super) state: StateDefinition,
+    pub(super) state_type: StateType,
 }
 
 /// Wraps each run of a service's entity manager.
@@ -78,7 +77,7 @@ impl Definition {
         let inbox = Inbox::new(Arc::clone(&name), slots, Arc::clone(host.events()));
         let inbox = Arc::new(inbox.with_limits(queue, waiting));
         let caller = host.as_caller();
-        let is_ready = !has_entities && self.settings.warm_up.is_none() && self.lifecycle.started.is_none();
+        let is_ready = !has_entities && self.settings.warm_up.is_none() && !self.state.may_wait_at_start();
         let sink = host.telemetry().clone();
         let version = host.service_version().unwrap_or(&self.settings.version);
         let metrics = sink.call_metrics(&name, self.settings.methods(), Some(version));
@@ -92,10 +91,12 @@ impl Definition {
         let blocking = BlockingCalls::new(
             Arc::clone(&name),
             self.settings.exclusive_timeout,
+            host.limiter(Limit::BlockingHandlers).max(),
             Arc::clone(host.events()),
             watchdogs,
         );
         let address = ServiceCore::new_address(&*host);
+        let executor = self.executor(&*host);
         let core = Arc::new(ServiceCore::from(ServiceFields {
             name,
             address,
@@ -109,20 +110,23 @@ impl Definition {
             is_sequential: self.settings.is_sequential,
             sheds_concurrent_calls: self.settings.sheds_concurrent_calls,
             has_pinned_caller: false.into(),
-            policies: [host.policies(), &self.settings.policies].concat(),
+            policies: [host.policies(), &self.settings.policies].concat().into(),
             dependencies: self.settings.dependencies.clone(),
             described: self.settings.described.clone(),
             field_names: Arc::default(),
+            own_turns_max: host.limiter(Limit::OwnTurns).max(),
             host,
             refusal_log: RateLimit::new(1, REPORT_EVERY),
             telemetry: ServiceTelemetry { service, node, sink, metrics },
             history: MethodHistories::new(self.settings.methods().len()),
             ready: AtomicBool::new(is_ready),
             blocking: Arc::new(blocking),
-            calls: Tasks::new(Arc::clone(&on_panic)),
-            tasks: Tasks::new(on_panic),
-            actor: Mutex::default(),
-            has_stopping_hook: has_entities || self.lifecycle.stopping.is_some(),
+            calls: Tasks::new(Arc::clone(&on_panic), executor.clone()),
+            tasks: Tasks::new(on_panic, executor),
+            incarnation: Mutex::default(),
+            incarnations: 0.into(),
+            state_type: self.state_type,
+            pool: None,
             job_log: Arc::new(RateLimit::new(JOB_EVENTS, REPORT_EVERY)),
             keys: OnceLock::new(),
             activation: None,
@@ -142,7 +146,7 @@ impl Definition {
 
     fn executor(&self, host: &dyn Host) -> Executor {
         let Settings { on_shard, name, .. } = &self.settings;
-        if *on_shard { host.shards().of(name.as_bytes()) } else { Executor::Ambient }
+        if *on_shard { host.shards().of(name.as_bytes()) } else { Executor::current() }
     }
 
     /// A durable service passes the status of its store, and the work that runs around its entities.
@@ -156,13 +160,12 @@ impl Definition {
         let active = host.limiter(Limit::ActiveEntities).with_default(self.settings.entities_max);
         let (executor, endpoint) = (self.executor(&*host), self.create_endpoint(host, true));
         let (inbox, core) = (Arc::clone(&endpoint.inbox), Arc::clone(&endpoint.core));
-        let Self { factory, lifecycle, settings } = self;
+        let Self { state, settings, .. } = self;
         let Settings { warm_up, on_queued, restart, idle_timeout, placement, .. } = settings;
         let is_singleton = placement == Placement::Singleton;
         let idle_timeout = if is_singleton { Duration::MAX } else { idle_timeout };
         let settings = EntitySettings { queue, restart, idle_timeout, active, is_singleton };
-        let (definition, activations) =
-            (Arc::new(EntityDefinition { factory, lifecycle }), Arc::<Activations>::default());
+        let (definition, activations) = (Arc::new(state), Arc::<Activations>::default());
         let endpoint =
             Arc::new(endpoint.with_entities(Arc::clone(&activations), is_singleton, status.clone()));
         let parts = Arc::new(ManagerParts {
@@ -177,27 +180,29 @@ impl Definition {
         });
         let around = around(&endpoint);
         let spawn = looper(executor, move || around(entities::manage(Arc::clone(&parts))));
-        SpawnableService { endpoint, spawn }
+        SpawnableService { endpoint, spawn, first_state: None }
     }
 
     fn into_actor(mut self, host: Arc<dyn Host>) -> SpawnableService {
         let (executor, endpoint) = (self.executor(&*host), self.create_endpoint(host, false));
         let (inbox, core) = (Arc::clone(&endpoint.inbox), Arc::clone(&endpoint.core));
-        let Self { factory, lifecycle, settings: Settings { warm_up, restart, .. } } = self;
-        let spawn = move |supervisor: ActorCell| {
-            let arguments = ServiceArguments {
-                inbox: Arc::clone(&inbox),
-                core: Arc::clone(&core),
-                factory: Arc::clone(&factory),
-                warm_up: warm_up.clone(),
-                lifecycle: lifecycle.clone(),
-                restarts_on_demand: restart.is_none(),
-            };
-            let spawned = Actor::spawn_linked(None, ServiceActor::new(), arguments, supervisor);
-            let spawned = executor.within(spawned);
-            let spawned: BoxFuture<'static, _> = Box::pin(async { Ok(spawned.await?.0.get_cell()) });
-            spawned
-        };
-        SpawnableService { endpoint: Arc::new(endpoint), spawn: Box::new(spawn) }
+        let Self { state: definition, settings: Settings { warm_up, restart, pool, callback, .. }, .. } =
+            self;
+        // A service's async factory may need the running node, so only the start of a callback waits for one.
+        let is_awaited = !definition.is_async() || callback.is_some();
+        let (created, first_state) = is_awaited.then(oneshot::channel).unzip();
+        let instance = Arc::new(Instance {
+            inbox,
+            core,
+            definition,
+            warm_up,
+            restart,
+            first_state: Mutex::new(created),
+        });
+        let spawn = looper_with_errors(executor, move || match pool {
+            Some(size) => Box::pin(pool::run(Arc::clone(&instance), size)),
+            None => Box::pin(Arc::clone(&instance).run()),
+        });
+        SpawnableService { endpoint: Arc::new(endpoint), spawn, first_state }
     }
 }

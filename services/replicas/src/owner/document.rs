@@ -27,7 +27,7 @@ use self::{
     rejections::{NodeRejections, Rejections},
     tombstone::Tombstone,
 };
-use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};
+use super::{LOADED, OWNER_IDLE_TIMEOUT, Owner, Settings};
 use crate::{
     access::Right,
     census::Kind,
@@ -77,7 +77,7 @@ struct Open {
 
 pub(crate) fn server(store: impl Store, settings: Settings) -> Server<DocumentOwnerContract, DocumentState> {
     let server = DocumentOwnerServer::per_key(|_| DocumentState::default()).idle_timeout(OWNER_IDLE_TIMEOUT);
-    server.durable(store).started(Loading(settings)).deleted_by(DocumentState::delete)
+    server.durable(store).dependency(settings).started(DocumentState::load).deleted_by(DocumentState::delete)
 }
 
 fn piece_id(number: usize) -> String {
@@ -98,9 +98,9 @@ fn reloading() -> Error {
     Error::Unavailable("the document is being loaded again".to_owned())
 }
 
-impl Load for DocumentState {
-    async fn load(&mut self, cx: &Context, settings: Settings) -> Result<(), Error> {
-        let owner = Owner::new(cx, settings, Kind::Document, cx.key(), self.revision)?;
+impl DocumentState {
+    async fn load(&mut self, cx: &Context) -> Result<(), Error> {
+        let owner = Owner::new(cx, Kind::Document, cx.key(), self.revision)?;
         owner.tracked.resize(0, self.bytes);
         let unreadable = |why: &str| {
             tracing::warn!(target: "qmesh::replicas", name = cx.key(), why, "a stored document is unreadable");

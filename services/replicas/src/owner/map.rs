@@ -10,7 +10,7 @@ use std::{
 use qmesh::{Context, Describe, Receiver, Server, durable::Store};
 use serde::{Deserialize, Serialize};
 
-use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};
+use super::{LOADED, OWNER_IDLE_TIMEOUT, Owner, Settings};
 use crate::{
     access::Right,
     census::Kind,
@@ -51,7 +51,7 @@ struct Entries {
 
 pub(crate) fn server(store: impl Store, settings: Settings) -> Server<MapOwnerContract, MapState> {
     let server = MapOwnerServer::per_key(|_| MapState::default()).idle_timeout(OWNER_IDLE_TIMEOUT);
-    server.durable(store).started(Loading(settings)).reminder(EXPIRE, MapState::expire)
+    server.durable(store).dependency(settings).started(MapState::load).reminder(EXPIRE, MapState::expire)
 }
 
 fn now_ms(cx: &Context) -> u64 {
@@ -73,9 +73,9 @@ pub(crate) fn decode(key: &str, row: &[u8]) -> Option<Record> {
     Some(Record { key: key.into(), value, revision, expires: (expires != 0).then_some(expires) })
 }
 
-impl Load for MapState {
-    async fn load(&mut self, cx: &Context, settings: Settings) -> Result<(), Error> {
-        let owner = Owner::new(cx, settings, Kind::Map, cx.key(), self.revision)?;
+impl MapState {
+    async fn load(&mut self, cx: &Context) -> Result<(), Error> {
+        let owner = Owner::new(cx, Kind::Map, cx.key(), self.revision)?;
         owner.tracked.resize(0, self.bytes);
         let mut entries = Entries { owner, records: BTreeMap::new(), expiries: BTreeSet::new(), bytes: 0 };
         for (key, row) in cx.rows().await? {

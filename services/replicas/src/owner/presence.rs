@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, future::Ready, sync::Arc, time::Duration};
 use qmesh::{Caller, Context, Receiver, Server, identity::Role};
 use serde::Deserialize;
 
-use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};
+use super::{LOADED, OWNER_IDLE_TIMEOUT, Owner, Settings};
 use crate::{
     access::Right,
     census::Kind,
@@ -40,16 +40,19 @@ struct Lease {
 
 pub(crate) fn server(settings: Settings) -> Server<PresenceOwnerContract, PresenceState> {
     let server = PresenceOwnerServer::per_key(|_| PresenceState::default()).idle_timeout(OWNER_IDLE_TIMEOUT);
-    server.started(Loading(settings)).every(Duration::from_secs(1), PresenceState::expire_leases)
+    server
+        .dependency(settings)
+        .started(PresenceState::load)
+        .every(Duration::from_secs(1), PresenceState::expire_leases)
 }
 
-impl Load for PresenceState {
-    async fn load(&mut self, cx: &Context, settings: Settings) -> Result<(), Error> {
+impl PresenceState {
+    async fn load(&mut self, cx: &Context) -> Result<(), Error> {
         let (kind, name) = match cx.key().strip_prefix(AWARENESS_PREFIX) {
             Some(name) => (Kind::Awareness, name),
             None => (Kind::Presence, cx.key().strip_prefix(PRESENCE_PREFIX).unwrap_or_default()),
         };
-        let owner = Owner::new(cx, settings, kind, name, 0)?;
+        let owner = Owner::new(cx, kind, name, 0)?;
         self.0 = Some(Members { owner, members: BTreeMap::new(), leases: BTreeMap::new(), bytes: 0 });
         Ok(())
     }

@@ -62,10 +62,14 @@ impl EntityManager {
             return None;
         }
         let lifecycle = &self.parts.definition.lifecycle;
-        let job = if entity.phase == Phase::Stopping { &lifecycle.stopping } else { &lifecycle.started };
+        let job = if entity.phase == Phase::Stopping {
+            lifecycle.stopping.first()
+        } else {
+            lifecycle.started.last()
+        };
         Some(match (entity.start_failure(), job) {
             (Some(why), _) => why,
-            (None, Some(job)) => format!("the entity `{key}` is waiting for its job `{}`", job.name),
+            (None, Some(job)) => format!("the entity `{key}` is waiting for its job `{}`", job.name()),
             (None, None) => format!("the entity `{key}` has not started"),
         })
     }

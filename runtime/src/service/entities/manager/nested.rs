@@ -62,7 +62,7 @@ impl EntityManager {
         self.evict_if_full()?;
         let mut entity = Entity::new(key, &self.parts.inbox, &self.signals);
         entity.depth = hook.depth + 1;
-        entity.claimed(held, &self.parts);
+        entity.claimed(held, &self.parts, &self.signals);
         self.entities.insert(Arc::clone(key), entity);
         self.passivations.add(Arc::clone(key));
         Ok(())
