@@ -14,6 +14,7 @@ mod reference;
 #[cfg(feature = "node")]
 pub(crate) mod refuse;
 mod remote;
+mod result_probe;
 mod service_name;
 mod shareable;
 mod status;
@@ -29,6 +30,7 @@ pub use reference::ParseRemoteError;
 #[cfg(feature = "node")]
 pub(crate) use reference::{CallbackId, KEY_BYTES_MAX, Reference, Referent};
 pub use remote::Remote;
+pub use result_probe::{NotAResult, ResultProbe};
 #[cfg(feature = "node")]
 pub(crate) use service_name::wrong_name;
 pub use shareable::SyncUnlessAllMethodsTakeMutSelf;

@@ -5,6 +5,7 @@ mod custom;
 mod new_fields;
 mod protobuf;
 mod raw;
+mod result_alias;
 
 use qmesh::Codec;
 

@@ -15,6 +15,7 @@ mod arguments;
 mod call;
 mod client;
 mod contract;
+mod hidden_result;
 mod outline;
 mod proof;
 mod serve;
@@ -103,14 +104,15 @@ impl<'a> Expansion<'a> {
         }
     }
 
-    /// Generates all items. Only two items work without the feature `node`: the trait, and the compile-time
-    /// check that its types can be sent. If that feature is off, `with_node` drops the other items, and a
+    /// Generates all items. Only the trait and the compile-time checks of its types work without the feature
+    /// `node`. If that feature is off, `with_node` drops the other items, and a
     /// placeholder type takes the client's name.
     fn expand(&self) -> TokenStream {
         let Self { private, .. } = self;
         let declaration = self.declare_trait();
         let mut items = generate!(#private::contract_trait! { #declaration });
         items.extend(self.require_sendable_types());
+        items.extend(self.refuse_hidden_results());
         let served = self.node_items();
         items.extend(generate!(#private::with_node! { #served }));
         let named = self.declare_client_placeholder();
