@@ -365,7 +365,7 @@ async fn replies() -> Vec<Vector> {
     }
     // Spend one retry inside the handler, so that the reply reports it.
     Inherited::new(None, Allowance { hops: 1, retries: 3 }).enter(|| {
-        let mut terms = Terms::begin(&Config::local(), None, None, Instant::now()).unwrap();
+        let mut terms = Terms::of_new_chain(&Config::local(), Instant::now(), None);
         assert!(terms.withdraw());
         Reply::<_, Never>::wire(Responder::call(Arc::clone(&replies), 0), Codec::MessagePack)
             .answer(Ok(7_u8), (form(), form()));

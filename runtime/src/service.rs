@@ -30,6 +30,7 @@ mod replies;
 mod revision;
 mod server;
 mod shard_commits;
+mod starting;
 mod state;
 mod store_health;
 mod store_status;

@@ -60,6 +60,7 @@ mod on_behalf;
 mod one_way;
 mod overload;
 mod own_protocols;
+mod own_sends;
 mod panics;
 mod paths;
 mod pauses;

@@ -365,3 +365,75 @@ async fn a_call_that_would_deadlock_its_own_service_fails_immediately() {
     }
     TestMesh::shut_down([host, guest]).await;
 }
+
+#[qmesh::service(name = "tests.Booking")]
+pub(crate) trait Booking {
+    /// Works for a second, and then calls `Refunds` in each way, first plainly and then detached.
+    async fn book(&mut self, cx: &Context);
+    /// Calls itself through detached calls until one fails.
+    async fn recurse(&self, cx: &Context) -> (u32, Reason);
+}
+
+#[qmesh::service(name = "tests.Refunds")]
+pub(crate) trait Refunds {
+    /// Returns its remaining seconds.
+    async fn refund(&self, cx: &Context) -> u64;
+    async fn refund_all(&self, cx: &Context) -> Receiver<u64>;
+}
+
+/// Implements `Booking` and `Refunds`. Records the results of the calls of `book`.
+#[derive(Clone, Default)]
+struct Agency(Arc<parking_lot::Mutex<Vec<Result<(), Reason>>>>);
+
+impl Booking for Agency {
+    async fn book(&mut self, cx: &Context) {
+        sleep(secs(1)).await;
+        let (typed, dynamic) = (cx.client::<RefundsClient>(), cx.node_ref().dynamic("tests.Refunds"));
+        let by_name = || dynamic.call("refund", &serde_json::json!({})).timeout(secs(60));
+        let failure_of = |error: CallError<_>| error.failure().unwrap().clone();
+        let results = [
+            typed.refund().await.map(drop),
+            typed.refund_all().await.map(drop),
+            by_name().await.map(drop).map_err(failure_of),
+            typed.refund().timeout(secs(60)).detached().await.map(|left| assert!(left >= 59)),
+            typed.refund_all().detached().await.map(drop),
+            by_name().detached().await.map(|left| assert!(left.as_u64() >= Some(59))).map_err(failure_of),
+        ];
+        self.0.lock().extend(results.map(|result| result.map_err(|failure| failure.reason())));
+    }
+
+    async fn recurse(&self, cx: &Context) -> (u32, Reason) {
+        match cx.client::<BookingClient>().recurse().detached().await {
+            Ok((depth, reason)) => (depth + 1, reason),
+            Err(failure) => (0, failure.reason()),
+        }
+    }
+}
+
+impl Refunds for Agency {
+    async fn refund(&self, cx: &Context) -> u64 {
+        cx.remaining().unwrap().as_secs()
+    }
+
+    async fn refund_all(&self, _cx: &Context) -> Receiver<u64> {
+        let (sender, receiver) = stream(1);
+        sender.finish();
+        receiver
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_detached_call_outlives_the_deadline_but_keeps_the_hop_limit() {
+    let (mesh, agency) = (TestMesh::new(), Agency::default());
+    let served = agency.clone();
+    let host = mesh.node("node-0").serve(BookingServer::new(move || served.clone())).start().await.unwrap();
+    let other = mesh.node("other").serve(RefundsServer::new(Agency::default)).start().await.unwrap();
+    let nodes = [host, other];
+    watch::converged(&nodes, secs(10)).await;
+    let booking = nodes[0].client::<BookingClient>();
+    booking.book().timeout(millis(100)).await.unwrap_err();
+    watch::within(secs(2), "the handler has finished", || !agency.0.lock().is_empty()).await;
+    assert_eq!(*agency.0.lock(), [[Err(Reason::DeadlineExceeded); 3], [Ok(()); 3]].concat());
+    assert_eq!(booking.recurse().await, Ok((32, Reason::TooManyHops)));
+    TestMesh::shut_down(nodes).await;
+}

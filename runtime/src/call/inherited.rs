@@ -47,10 +47,9 @@ impl Allowance {
     /// The default allowance of a first attempt. It is omitted on the wire.
     pub(crate) const USUAL: Self = Self { hops: HOPS, retries: RETRIES / 2 };
 
-    /// The allowance of a one-way send. It has the default number of retries. These retries are not taken
-    /// from the sender's budget, because no reply would report how many were unused.
-    pub(crate) const fn one_way(hops: u32) -> Self {
-        Self { hops, ..Self::USUAL }
+    /// The allowance of a one-way send, which starts a new chain of calls.
+    pub(crate) const fn one_way(config: &Config) -> Self {
+        Self { hops: config.call_hops, ..Self::USUAL }
     }
 
     /// Returns the configured allowance: the initial limits of outgoing calls, and the maximum for incoming
@@ -234,6 +233,16 @@ pub(crate) struct FinishedHandler<'a> {
     pub(crate) is_recorded: bool,
     /// The handler's [`late_trace`], if it has asked for one.
     pub(crate) trace: Option<u128>,
+}
+
+/// What a call takes over from the handler that makes it, besides the trace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Inheritance {
+    Everything,
+    /// For a detached call.
+    AllButDeadline,
+    /// For a one-way send, because no caller waits for its handler.
+    Nothing,
 }
 
 /// The deadline and retry budget of one call.
@@ -607,23 +616,16 @@ impl Terms {
         config: &Config,
         timeout: Option<Duration>,
         retries: Option<u32>,
+        inheritance: Inheritance,
         now: Instant,
     ) -> Result<Self, Failure> {
         let deadline = deadline_after(now, timeout.unwrap_or(config.call_timeout));
-        let Some((hops, handler_deadline)) = read(|current| (current.hops, current.deadline)) else {
-            let retries = retries.unwrap_or(config.call_retries);
-            let (inherited, hops) = (None, config.call_hops);
-            return Ok(Self {
-                deadline,
-                inherited,
-                hops,
-                retries,
-                is_nested: false,
-                fails_fast: false,
-                granted: 0,
-            });
+        let handler = read(|current| (current.hops, current.deadline));
+        let Some((hops, handler_deadline)) = handler.filter(|_| inheritance != Inheritance::Nothing) else {
+            return Ok(Self::of_new_chain(config, deadline, retries));
         };
         let hops = use_hop(hops)?;
+        let handler_deadline = handler_deadline.filter(|_| inheritance == Inheritance::Everything);
         let inherited = handler_deadline.map(|deadline| nested_deadline(deadline, now));
         let deadline = inherited.map_or(deadline, |inherited| inherited.min(deadline));
         if deadline <= now {
@@ -632,6 +634,13 @@ impl Terms {
         }
         let retries = retries.unwrap_or(u32::MAX);
         Ok(Self { deadline, inherited, hops, retries, is_nested: true, fails_fast: false, granted: 0 })
+    }
+
+    /// The terms of a call that inherits nothing.
+    #[inline]
+    pub(crate) fn of_new_chain(config: &Config, deadline: Instant, retries: Option<u32>) -> Self {
+        let (hops, retries) = (config.call_hops, retries.unwrap_or(config.call_retries));
+        Self { deadline, inherited: None, hops, retries, is_nested: false, fails_fast: false, granted: 0 }
     }
 
     /// Grants half of the remaining retries to the next attempt.
@@ -666,9 +675,9 @@ impl Terms {
         has_retry
     }
 
-    /// How many further levels of nested calls are allowed below this call.
-    pub(crate) const fn hops(&self) -> u32 {
-        self.hops
+    /// Whether the call has inherited from a handler.
+    pub(crate) const fn is_nested(&self) -> bool {
+        self.is_nested
     }
 
     /// The remaining retries, excluding any granted to the attempt in flight.
@@ -695,15 +704,6 @@ impl Terms {
 pub(crate) fn nested_deadline(deadline: Instant, now: Instant) -> Instant {
     let remaining = deadline.saturating_duration_since(now);
     deadline - (remaining / REPLY_TIME_DIVISOR).min(REPLY_TIME_MAX)
-}
-
-/// The remaining nesting levels for a call that starts now.
-///
-/// # Errors
-/// The handler that makes the call is nested too deeply. The call is *not sent*.
-#[inline]
-pub(crate) fn hops(config: &Config) -> Result<u32, Failure> {
-    read(|current| current.hops).map_or(Ok(config.call_hops), use_hop)
 }
 
 fn use_hop(hops: u32) -> Result<u32, Failure> {

@@ -1,7 +1,7 @@
 //! The labels of a call, which are its optional parts: metadata, a key, and a buffer for response metadata.
 //! Most calls have no labels and carry only a null pointer.
 
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
 use crate::call::{
     Failure, Metadata,
@@ -26,6 +26,8 @@ struct LabelsInner {
     waiter: Option<Waiter>,
     /// Set once a call with a `waiter` is queued.
     edge: Option<Arc<dyn Edge>>,
+    /// Set if a send is queued without a slot. It counts the send until it is dropped.
+    overdraft: Option<Arc<dyn fmt::Debug + Send + Sync>>,
 }
 
 impl Labels {
@@ -96,8 +98,16 @@ impl Labels {
         Arc::make_mut(self.0.get_or_insert_default()).waiter = Some(waiter);
     }
 
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.0.as_ref().is_some_and(|inner| inner.overdraft.is_some())
+    }
+
+    pub(crate) fn set_overdraft(&mut self, guard: Arc<dyn fmt::Debug + Send + Sync>) {
+        Arc::make_mut(self.0.get_or_insert_default()).overdraft = Some(guard);
+    }
+
     pub(crate) fn set_metadata(&mut self, metadata: Option<Arc<Metadata>>) {
-        if self.response_metadata().is_some() || self.waiter().is_some() {
+        if self.response_metadata().is_some() || self.waiter().is_some() || self.is_overdrawn() {
             Arc::make_mut(self.0.get_or_insert_default()).metadata = metadata;
         } else {
             *self = Self::new(metadata, self.key().cloned());

@@ -97,6 +97,7 @@ impl<C: Contract, A, R: Returns> Call<C, A, R> {
         /// Sets the timeout, measured from the first poll to the end of the last attempt (default: the node's
         /// [`call_timeout`](crate::Config::call_timeout), 10 s).
         timeout,
+        detached,
         fail_fast,
         retries,
         metadata,

@@ -9,11 +9,11 @@ use std::{
 
 use futures_util::{FutureExt, future::BoxFuture};
 use serde::{Serialize, de::DeserializeOwned};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::{
     __private::Never,
-    call::{Failure, Reason, output_gate},
+    call::{Failure, Reason, inherited::Inheritance, output_gate},
     client::{
         CallOptions, Client, PeerEndpoint,
         invocation::Invocation,
@@ -33,7 +33,7 @@ use crate::{
     },
     codec::Role,
     service::{
-        Conditions, Contract, Endpoint, Envelope, LayeredSend, incoming::negotiate, one_way_timed_out,
+        Conditions, Contract, Endpoint, Envelope, LayeredSend, incoming::negotiate,
     },
     wire::head::Head,
 };
@@ -43,6 +43,9 @@ use crate::{
 /// It resolves when the service's queue has a slot for it, not when it has been handled. If no node
 /// offers the service, it waits until its timeout; [`try_send`](Self::try_send) never waits. Like a
 /// [`Call`](crate::Call), it needs a tokio runtime.
+///
+/// A send starts a new chain of calls: it inherits only the trace from the handler that makes it. A send to the handler's
+/// own service or entity does not wait for a slot.
 ///
 /// # Cancel safety
 /// Dropping it before it resolves sends nothing, unless layers have forwarded it by then.
@@ -65,7 +68,9 @@ enum SendState<A> {
 impl<C: Contract, A> OneWay<C, A> {
     #[inline]
     pub(crate) fn new(client: Client<C>, method: usize, arguments: A, make: fn(A) -> C::Call) -> Self {
-        Self { invocation: Invocation::new(client, method), make, state: SendState::New(arguments) }
+        let mut invocation = Invocation::new(client, method);
+        invocation.options.inheritance = Inheritance::Nothing;
+        Self { invocation, make, state: SendState::New(arguments) }
     }
 
     const fn options(&mut self) -> &mut CallOptions {
@@ -168,7 +173,7 @@ where
                 client.route().referred().and_then(|referred| referred.permanent_failure(client.node()));
             end.unwrap_or_else(|| Failure::not_sent(Reason::Unreachable, "no endpoint has been reached yet"))
         };
-        let head = options.one_way_head(client.node().config())?;
+        let mut head = options.one_way_head(client.node().config())?;
         // Held until the send is queued, so that the sends of a pinned client keep their order.
         let pinned = client.pinning().map(|pinning| pinning.try_endpoint());
         let endpoint = match (&pinned, picked) {
@@ -201,7 +206,7 @@ where
             }
         };
         options.set_destination(client.node().name());
-        if !local.inbox.try_admit(1) {
+        if !local.admit_send_now(&mut head.labels)? {
             let is_revoked = local.core.callback.is_some() && local.inbox.is_closed();
             return Err(if is_revoked { local.inbox.closed_failure() } else { queue_full() });
         }
@@ -356,7 +361,7 @@ where
             let terms = terms.insert(options.call_terms(method, node, policy, now)?);
             is_direct = !terms.steering().is_some_and(|steering| steering.needs_retry_loop());
         }
-        let head = options.one_way_head(node.config())?;
+        let mut head = options.one_way_head(node.config())?;
         // Without layers, a send is queued before the lock on the pinned endpoint is released.
         if is_direct
             && let Some(pinned) = client.pinning().and_then(|pinning| pinning.try_endpoint())
@@ -364,7 +369,7 @@ where
             && local.serves::<C>()
             && client.route().spec.guest.is_none()
             && !local.has_layers()
-            && local.inbox.try_admit(1)
+            && local.admit_send_now(&mut head.labels)?
         {
             options.set_destination(node.name());
             return self.queue_local(local, arguments, head, now).map(|_no_layers| None);
@@ -399,7 +404,7 @@ where
         pinning: Arc<Pinning>,
         arguments: A,
         mut attempts: CallAttempts,
-        head: Head,
+        mut head: Head,
     ) -> BoxFuture<'static, Result<(), Failure>> {
         let (method, make) = (self.invocation.method, self.make);
         Box::pin(async move {
@@ -413,7 +418,7 @@ where
                 ReachedEndpoint::Local(local) => {
                     let local = typed::<C>(local)?;
                     attempts.terms.set_destination(attempts.node.name());
-                    wait_for_slot(&local, attempts.deadline()).await?;
+                    local.admit_send(&mut head.labels, attempts.deadline()).await?;
                     let envelope = Envelope::local::<C>(make(arguments), method, Conditions::one_way(head));
                     in_turn(turn, send_local(&local, envelope, attempts.deadline())).await
                 }
@@ -432,18 +437,19 @@ where
         local: Arc<Endpoint>,
         arguments: A,
         deadline: Instant,
-        head: Head,
+        mut head: Head,
     ) -> Result<Option<BoxFuture<'static, Result<(), Failure>>>, Failure> {
         self.invocation.options.set_destination(self.invocation.client.node().name());
-        if local.inbox.try_admit(1) {
+        if local.admit_send_now(&mut head.labels)? {
             let sending = self.queue_local(&local, arguments, head, Instant::now())?;
             let wait =
                 |sending: LayeredSend| -> BoxFuture<'static, _> { Box::pin(sending.finish_by(deadline)) };
             return Ok(sending.map(wait));
         }
-        let (method, make, conditions) = (self.invocation.method, self.make, Conditions::one_way(head));
+        let (method, make) = (self.invocation.method, self.make);
         Ok(Some(Box::pin(async move {
-            wait_for_slot(&local, deadline).await?;
+            local.admit_send(&mut head.labels, deadline).await?;
+            let conditions = Conditions::one_way(head);
             send_local(&local, Envelope::local::<C>(make(arguments), method, conditions), deadline).await
         })))
     }
@@ -461,12 +467,6 @@ fn unless_lost(sent: TrySend) -> Option<Result<(), Failure>> {
 
 fn queue_full() -> Failure {
     Failure::not_sent(Reason::Overloaded, "the service's queue has no free slot for a one-way send")
-}
-
-async fn wait_for_slot(local: &Endpoint, deadline: Instant) -> Result<(), Failure> {
-    timeout_at(deadline, local.inbox.admit_without_deadline())
-        .await
-        .map_err(|_elapsed| one_way_timed_out())?
 }
 
 /// Sends to a local endpoint, in the slot reserved for the send.

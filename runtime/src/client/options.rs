@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::{
     call::{
         Failure, Labels, Metadata,
-        inherited::{self, Allowance, HandlerReport, Terms, Traced},
+        inherited::{self, Allowance, HandlerReport, Inheritance, Terms, Traced},
         key::CallKey,
         metadata::KEY_RETENTION,
     },
@@ -25,7 +25,7 @@ use crate::{
             table::Picked,
         },
     },
-    config::Config,
+    config::{Config, deadline_after},
     contract::Code,
     node::NodeInner,
     policy::{VERSION_KEY, model::Defaults},
@@ -43,6 +43,7 @@ pub(crate) struct CallOptions {
     pub(crate) labels: Labels,
     /// Fails at once if no node offers the service.
     pub(crate) fails_fast: bool,
+    pub(crate) inheritance: Inheritance,
     /// The call's trace context. `Undecided` if the node has no telemetry.
     pub(crate) trace: Trace,
     /// The call's traffic statistics, while traffic is being watched.
@@ -91,6 +92,7 @@ impl CallOptions {
         retries: None,
         labels: Labels::NONE,
         fails_fast: false,
+        inheritance: Inheritance::Everything,
         trace: Trace::Undecided,
         watched: None,
     };
@@ -134,7 +136,7 @@ impl CallOptions {
         if let Some(policy) = policy {
             (timeout, retries, steering) = self.steered(policy)?;
         }
-        let mut limits = Terms::begin(config, timeout, retries, now)?;
+        let mut limits = Terms::begin(config, timeout, retries, self.inheritance, now)?;
         limits.fails_fast = self.fails_fast;
         let key = self.labels.metadata().and_then(|metadata| metadata.get(Metadata::IDEMPOTENCY_KEY));
         let key_expiry_ms = key.map(|_| node.clock().now_ms() + millis(KEY_RETENTION) - millis(CLOCK_SKEW));
@@ -175,12 +177,11 @@ impl CallOptions {
     /// Builds the `Head` of a one-way send: its hop limit, metadata, key and trace.
     ///
     /// # Errors
-    /// *Not sent*, if the metadata is invalid or the hop limit is reached.
+    /// *Not sent*, if the metadata is invalid.
     #[inline]
     pub(crate) fn one_way_head(&self, config: &Config) -> Result<Head, Failure> {
         self.labels.check(config.limits.metadata_bytes_max)?;
-        let allowance = Allowance::one_way(inherited::hops(config)?);
-        Ok(Head::new(allowance, self.labels.for_new_send()).traced(self.trace()))
+        Ok(Head::new(Allowance::one_way(config), self.labels.for_new_send()).traced(self.trace()))
     }
 
     /// Whether a one-way send has the default head, and is neither traced nor watched.
@@ -190,7 +191,6 @@ impl CallOptions {
             && self.trace.is_undecided()
             && self.watched.is_none()
             && config.call_hops == Allowance::USUAL.hops
-            && !inherited::is_in_handler()
             && inherited::traced() == Traced::Undecided
     }
 
@@ -224,9 +224,14 @@ impl CallTerms {
         self.extras.as_ref()?.watched.as_deref()
     }
 
-    /// The head of a one-way send on these terms.
-    pub(crate) fn one_way_head(&self) -> Head {
-        self.head(Allowance::one_way(self.limits.hops())).traced(self.trace.clone())
+    /// Turns a call by name into a one-way send with its own timeout. Returns the head of that send.
+    pub(crate) fn turn_into_send(&mut self, config: &Config, timeout: Option<Duration>) -> Head {
+        if self.limits.is_nested() {
+            let (timeout, fails_fast) = (timeout.unwrap_or_else(|| self.default_timeout(config)), self.fails_fast());
+            self.limits = Terms::of_new_chain(config, deadline_after(Instant::now(), timeout), None);
+            self.limits.fails_fast = fails_fast;
+        }
+        self.head(Allowance::one_way(config)).traced(self.trace.clone())
     }
 
     #[inline]

@@ -23,6 +23,17 @@ macro_rules! setters {
             self
         }
     };
+    (@detached $what:literal) => {
+        /// Frees a handler's call from the deadline of the call that the handler serves, so that only its own
+        /// [`timeout`](Self::timeout) applies. Use it for work that must follow even if the caller has given up,
+        /// such as a compensation. The hop limit, the retry budget and the trace are still inherited.
+        ///
+        /// A cancelled `&self` handler is still dropped with all its calls. A `&mut self` handler continues.
+        pub const fn detached(mut self) -> Self {
+            self.options().inheritance = $crate::call::inherited::Inheritance::AllButDeadline;
+            self
+        }
+    };
     (@retries $what:literal) => {
         /// Sets the total retries allowed for this call and all calls that its handler makes (default: the
         /// node's [`call_retries`](crate::Config::call_retries), 16). Retrying a call that was *not sent* is

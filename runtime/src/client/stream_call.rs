@@ -82,8 +82,9 @@ impl<C: Contract, A, U: Upload, R: Answers> StreamCall<C, A, U, R> {
         /// Sets the reply timeout (default: the node's [`call_timeout`](crate::Config::call_timeout), 10 s).
         /// It starts at the first poll or, if the caller sends a stream, at the end of that stream. The
         /// streams themselves have no timeout. A call from a handler times out slightly before the enclosing
-        /// call, at the latest.
+        /// call at the latest, unless it is [`detached`](Self::detached).
         timeout,
+        detached,
         fail_fast,
         metadata,
         traceparent,

@@ -119,6 +119,12 @@ impl NodeInner {
         main.is_none_or(|main| self.service(&main).is_some()).then_some(endpoint)
     }
 
+    /// Returns the endpoint of a service that does not accept calls at present.
+    pub(crate) fn unready_service(&self, name: &str) -> Option<Arc<Endpoint>> {
+        let offer = self.services.offers.get(name).filter(|offer| !offer.endpoint.is_ready())?;
+        Some(Arc::clone(&offer.endpoint))
+    }
+
     pub(super) fn yields(&self) -> &Yields {
         &self.services.yields
     }
@@ -307,6 +313,8 @@ impl NodeInner {
         if !is_ready {
             // Reported before the actor starts, since the service may be ready soon after.
             self.report_ready(&name, false);
+            // The start may send to the service.
+            self.services_changed();
         }
         self.parts.supervisor.start_and_await(spec, first_state).await.map_err(|why| {
             self.services.withdraw(&endpoint);

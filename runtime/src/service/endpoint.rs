@@ -19,6 +19,7 @@ use crate::{
     call::{
         Caller, CancelOnDrop, Failure, Labels, Method, Reason, inherited,
         key::{CallKey, SINGLETON_KEY},
+        waiter::Waiter,
     },
     codec::{BadArguments, Codec},
     description::Description,
@@ -39,6 +40,7 @@ use crate::{
             negotiate, streams_by_name,
         },
         lifecycle::hand_over::HandOver,
+        starting,
     },
     wire::{frame::FrameError, key_messages::Takeovers},
 };
@@ -175,6 +177,52 @@ impl Endpoint {
         Withdrawal::new(scope, &rights, method, self.core.method_name(method))
     }
 
+    /// Admits a one-way send of this node, unless it has to wait for a slot. An actor never waits for its own queue.
+    ///
+    /// # Errors
+    /// The service has sent too much to itself.
+    #[inline]
+    pub(crate) fn admit_send_now(&self, labels: &mut Labels) -> Result<bool, Failure> {
+        // An entity's own sends leave the slots to the other entities.
+        let is_from_own_entity = self.has_entities() && self.is_own_send(labels.key());
+        if !is_from_own_entity && self.inbox.try_admit(1) {
+            return Ok(true);
+        }
+        if self.is_closed() || !self.is_own_send(labels.key()) {
+            return Ok(false);
+        }
+        self.inbox.overdraft.admit(labels).map(|()| true)
+    }
+
+    /// Like [`admit_send_now`](Self::admit_send_now), but waits until `deadline`. Sends are not subject to load shedding.
+    pub(crate) async fn admit_send(&self, labels: &mut Labels, deadline: Instant) -> Result<(), Failure> {
+        if self.admit_send_now(labels)? {
+            return Ok(());
+        }
+        timeout_at(deadline, self.inbox.admit_without_deadline()).await.map_err(|_late| one_way_timed_out())?
+    }
+
+    /// Whether the code that is being polled belongs to the state that gets a send with this key.
+    fn is_own_send(&self, key: Option<&CallKey>) -> bool {
+        let is_called = |sender: Waiter| sender.entity == self.called_address(key) as u64;
+        self.is_started_by_caller() || Waiter::current(&|| 0).is_some_and(is_called)
+    }
+
+    /// Whether the code that is being polled is a step of the service's start.
+    pub(crate) fn is_started_by_caller(&self) -> bool {
+        starting::is_step_of(self.core.address())
+    }
+
+    /// The address of the service or entity that gets a call with this key.
+    #[inline]
+    fn called_address(&self, key: Option<&CallKey>) -> usize {
+        match key {
+            _ if self.is_singleton => self.core.address_of(SINGLETON_KEY),
+            Some(key) if self.entities.is_some() => self.core.address_of(key.text()),
+            _ => self.core.address(),
+        }
+    }
+
     /// Queues a one-way send that holds a slot, or passes it to the layers. Returns `None` if the send was
     /// queued directly, because the sender then has nothing to wait for.
     pub(crate) fn send(
@@ -230,12 +278,7 @@ impl Endpoint {
     #[inline]
     fn check_deadlock(&self, method: usize, key: Option<&CallKey>) -> Result<(), Failure> {
         let Some(handler) = inherited::handler() else { return Ok(()) };
-        let called = match key {
-            _ if self.is_singleton => self.core.address_of(SINGLETON_KEY),
-            Some(key) if self.entities.is_some() => self.core.address_of(key.text()),
-            _ => self.core.address(),
-        };
-        if handler.at != called {
+        if handler.at != self.called_address(key) {
             return Ok(());
         }
         let is_called_method_exclusive = self.core.methods.get(method).is_some_and(|method| method.exclusive);
@@ -396,9 +439,9 @@ impl Endpoint {
         self.core.has_pinned_caller.store(true, std::sync::atomic::Ordering::Release);
     }
 
-    /// How many calls hold a slot or are parked.
+    /// How many calls hold a slot, are parked or are overdrawn.
     pub(crate) fn depth(&self) -> usize {
-        self.inbox.occupied() + self.inbox.parked()
+        self.inbox.occupied() + self.inbox.parked() + self.inbox.overdraft.sends()
     }
 
     /// How long the oldest call has waited: for the service, its entity, a permit, or a server behind its handler.
@@ -415,7 +458,8 @@ impl Endpoint {
 
     /// The limit of [`depth`](Self::depth).
     pub(crate) fn capacity(&self) -> usize {
-        self.inbox.capacity().saturating_add(self.inbox.parking_capacity())
+        let beyond_slots = self.inbox.parking_capacity().saturating_add(self.inbox.overdraft.capacity());
+        self.inbox.capacity().saturating_add(beyond_slots)
     }
 
     /// Serves one channel until it ends.
@@ -563,10 +607,9 @@ impl Endpoint {
             let unreadable = |error: BadArguments| self.core.unreadable(method, &error);
             if is_one_way(&self.core, method) {
                 let call = self.core.decode_one_way(method, codec, arguments).map_err(unreadable)?;
-                // Wait for a slot until the deadline. One-way sends are not subject to load shedding.
-                let admitted = timeout_at(deadline, self.inbox.admit_without_deadline()).await;
-                admitted.map_err(|_late| one_way_timed_out())??;
-                let envelope = Envelope::new(call, method, Conditions::one_way(conditions.head));
+                let mut head = conditions.head;
+                self.admit_send(&mut head.labels, deadline).await?;
+                let envelope = Envelope::new(call, method, Conditions::one_way(head));
                 if let Some(sending) = self.send(&scope, envelope, Instant::now()) {
                     sending.finish_by(deadline).await?;
                 }

@@ -11,6 +11,7 @@
 mod abandoned;
 pub(super) mod busy;
 mod nested;
+mod overdraft;
 pub(super) mod parking;
 mod shedding;
 
@@ -29,6 +30,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
+use self::overdraft::Overdraft;
 use crate::{
     call::{Failure, Reason},
     events::EventLog,
@@ -56,6 +58,8 @@ pub(crate) struct Inbox {
     /// The free slots. All entities of a service share the slots of the service.
     slots: Arc<Semaphore>,
     capacity: usize,
+    /// The service's sends to itself that have no slot. Its entities share it too.
+    pub(super) overdraft: Arc<Overdraft>,
     queue: Mutex<Queue>,
     throughput: Throughput,
     /// The queueing time of the most recently dequeued calls, in microseconds.
@@ -128,7 +132,8 @@ impl Inbox {
     pub(crate) fn new(name: Arc<str>, capacity: usize, events: Arc<EventLog>) -> Self {
         let slots = Arc::new(Semaphore::new(capacity));
         let shedder = Shedder::new(name, Arc::clone(&slots), capacity, events);
-        let mut inbox = Self::with_slots(Arc::new(shedder), slots, capacity);
+        let overdraft = Arc::new(Overdraft::new(Arc::clone(&slots)));
+        let mut inbox = Self::with_slots(Arc::new(shedder), slots, capacity, overdraft);
         inbox.queue.get_mut().keeps_idle_buffer = true;
         inbox
     }
@@ -136,14 +141,16 @@ impl Inbox {
     /// Creates the inbox of an entity. It shares the slots of `self`, so a call keeps its slot when it moves
     /// to the entity's inbox.
     pub(super) fn of_entity(&self) -> Self {
-        Self::with_slots(Arc::clone(&self.shedder), Arc::clone(&self.slots), self.capacity)
+        let (slots, overdraft) = (Arc::clone(&self.slots), Arc::clone(&self.overdraft));
+        Self::with_slots(Arc::clone(&self.shedder), slots, self.capacity, overdraft)
     }
 
-    fn with_slots(shedder: Arc<Shedder>, slots: Arc<Semaphore>, capacity: usize) -> Self {
+    fn with_slots(shedder: Arc<Shedder>, slots: Arc<Semaphore>, capacity: usize, overdraft: Arc<Overdraft>) -> Self {
         Self {
             shedder,
             slots,
             capacity,
+            overdraft,
             queue: Mutex::default(),
             throughput: Throughput::default(),
             age: Arc::default(),
@@ -236,7 +243,7 @@ impl Inbox {
     /// Releases slots.
     #[inline]
     pub(crate) fn release(&self, count: usize) {
-        self.slots.add_permits(count);
+        self.slots.add_permits(self.overdraft.repay(count));
     }
 
     /// Refuses admitted calls, and frees their slots.

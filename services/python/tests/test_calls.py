@@ -27,6 +27,9 @@ class Calls:
         call = qmesh.client(Calls).inspect()
         return await (asyncio.to_thread(qmesh.wait, call) if in_thread else call)
 
+    async def without_deadline(self) -> dict[str, Any]:
+        return await qmesh.client(Calls, detached=True).inspect()
+
     async def detach(self) -> None:
         async def later() -> dict[str, Any]:
             await self.released.wait()
@@ -114,6 +117,10 @@ async def test_nested_calls_inherit_the_deadline_and_a_request_s_trace(served: C
 
     await request(app, [(b"traceparent", f"00-{TRACE}-00f067aa0ba902b7-01".encode())], asyncio.Event())
     assert seen["remaining"] <= 3 and TRACE in seen["trace"]
+
+
+async def test_a_detached_call_has_its_own_deadline(served: Calls) -> None:
+    assert (await qmesh.client(Calls, timeout=3).without_deadline())["remaining"] > 3
 
 
 async def test_a_background_task_keeps_only_the_trace(served: Calls) -> None:

@@ -22,6 +22,8 @@ export interface CallOptions {
   at?: string;
   /** Fails at once if no node serves the service, instead of waiting for one. */
   failFast?: boolean;
+  /** Frees a handler's call from the handler's deadline. */
+  detached?: boolean;
   /** The trace that the call belongs to. The default is the current one. */
   traceparent?: string;
 }
@@ -43,6 +45,7 @@ const RULES = new Map<string, [string | undefined, string, (value: any) => boole
   ["metadata", ["metadata", "an object of strings", isMetadata]],
   ["at", ["at", "a string", isString]],
   ["failFast", ["fail_fast", "a boolean", (value) => typeof value === "boolean"]],
+  ["detached", ["detached", "a boolean", (value) => typeof value === "boolean"]],
   ["traceparent", ["traceparent", "a string", isString]],
 ]);
 

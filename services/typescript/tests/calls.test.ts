@@ -57,6 +57,7 @@ const Lab = contract("test.Lab", {
   fail: { input: z.object({ how: z.enum(["declared", "thrown", "nested", "result"]) }), output: z.int32() },
   seen: { output: Seen },
   nested: { output: Seen },
+  detached: { output: Seen },
   background: {},
   hang: { input: z.object({ depth: z.int32().default(0) }) },
   notify: { input: z.object({ text: z.string() }), oneWay: true },
@@ -87,6 +88,7 @@ await serve(Lab, {
   },
   seen: () => context(),
   nested: () => lab.seen(),
+  detached: () => lab.seen({}, { detached: true }),
   background() {
     late = released.promise.then(() => lab.seen());
   },
@@ -169,6 +171,11 @@ test("a handler sees its call, and nested calls inherit deadline and trace", asy
   const nested = await lab.nested({}, { timeout: 4000, traceparent, at: "test" });
   assert.ok(nested.deadline! <= Date.now() + 4000);
   assert.match(nested.traceparent!, new RegExp(TRACE));
+});
+
+test("a detached call has its own deadline", async () => {
+  const seen = await lab.detached({}, { timeout: 4000 });
+  assert.ok(seen.deadline! > Date.now() + 4000);
 });
 
 test("background work keeps only the trace", async () => {

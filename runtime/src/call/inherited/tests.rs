@@ -6,7 +6,7 @@ use super::*;
 
 /// Computes the deadline and retry budget (`Terms`) of a call that starts now.
 fn begin(timeout: Option<Duration>, retries: Option<u32>) -> Result<Terms, Failure> {
-    Terms::begin(&Config::local(), timeout, retries, Instant::now())
+    Terms::begin(&Config::local(), timeout, retries, Inheritance::Everything, Instant::now())
 }
 
 /// Creates the inherited limits of a handler: one second, three nesting levels, and `retries`.
@@ -77,8 +77,7 @@ async fn nested_calls_fail_after_the_deadline_or_the_hop_limit() {
     assert_eq!(late.reason(), Reason::DeadlineExceeded);
 
     let mut deep = Inherited::new(None, Allowance { hops: 0, retries: 8 });
-    let (call, send) = deep.enter(|| (begin(long, None).unwrap_err(), hops(&Config::local()).unwrap_err()));
-    assert_eq!((call.reason(), send.reason()), (Reason::TooManyHops, Reason::TooManyHops));
+    assert_eq!(deep.enter(|| begin(long, None).unwrap_err()).reason(), Reason::TooManyHops);
 }
 
 #[tokio::test(start_paused = true)]

@@ -123,6 +123,7 @@ impl DynamicCall {
         /// Sets the timeout (default: the node's [`call_timeout`](crate::Config::call_timeout), 10 s). If the
         /// caller sends a stream, the timeout starts when that stream ends. A returned stream has no timeout.
         timeout,
+        detached,
         fail_fast,
         retries,
         metadata,

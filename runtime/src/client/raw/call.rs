@@ -9,7 +9,7 @@ use super::{
     streams::{EncodedStreams, ReplyWithStream},
 };
 use crate::{
-    call::{Failure, Reason, idle::Idle, output_gate, stream::Receiver},
+    call::{Failure, Reason, idle::Idle, inherited::Inheritance, output_gate, stream::Receiver},
     client::{
         CallOptions, Route,
         outgoing::{answer, reply_timeout::ReplyTimeout},
@@ -50,11 +50,29 @@ pub(crate) async fn call(
     let answer = match options.terms_on(node, route, 0) {
         Ok(terms) => {
             route.budget.deposit();
-            CallAttempts::new(Arc::clone(node), Arc::clone(route), terms).call_or_send(&arguments).await
+            let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(route), terms);
+            attempts.call_or_send(&arguments, options.timeout).await
         }
-        Err(failure) => Err(failure),
+        Err(refusal) => Box::pin(send_despite(refusal, node, route, &arguments, &options)).await,
     };
     record.end(unless_rejected(answer, &options), |reply| reply)
+}
+
+/// Handles a call that may not start. If the limits of its handler are the reason, a one-way send may. Only an instance
+/// can tell that the method is one-way.
+async fn send_despite(
+    refusal: Failure,
+    node: &Arc<NodeInner>,
+    route: &Arc<Route>,
+    arguments: &Bytes,
+    options: &CallOptions,
+) -> Result<RawReply, Failure> {
+    let options = CallOptions { inheritance: Inheritance::Nothing, fails_fast: true, ..options.clone() };
+    let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(route), options.terms_on(node, route, 0)?);
+    match attempts.reach_endpoint().await {
+        Ok(endpoint) if attempts.is_one_way(&endpoint) => attempts.call_or_send(arguments, options.timeout).await,
+        _ => Err(refusal),
+    }
 }
 
 /// Calls the only method of a route, which has streams. The streams continue in the node's tasks.

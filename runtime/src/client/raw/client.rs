@@ -13,6 +13,7 @@ use super::{
 use crate::{
     call::{
         Caller, Failure, Reason,
+        inherited::Inheritance,
         key::CallKey,
         meter::Meter,
         notes::{self, ResponseMetadata},
@@ -54,6 +55,7 @@ struct Choices {
     selection: Selection,
     retries: Option<u32>,
     fails_fast: bool,
+    is_detached: bool,
 }
 
 /// State shared by all clones of a client.
@@ -156,6 +158,13 @@ impl RawClient {
         self
     }
 
+    /// Returns a client whose calls are [detached](crate::Call::detached) from their handler's deadline.
+    #[must_use]
+    pub const fn detached(mut self) -> Self {
+        self.1.is_detached = true;
+        self
+    }
+
     /// Like [`Storable::store`](crate::durable::Storable::store). The client must be the
     /// [node's own](crate::NodeRef::raw_client), with [`Codec::Exact`] or Protobuf.
     ///
@@ -180,10 +189,10 @@ impl RawClient {
     }
 
     fn prepare(&self, request: &mut RawRequest, meter: Option<Arc<dyn Meter>>) -> (Arc<Route>, CallOptions) {
-        let (route, Choices { retries, fails_fast, .. }) =
-            (self.route(&request.method, request.key.as_deref()), &self.1);
-        let options =
-            CallOptions { retries: *retries, fails_fast: *fails_fast, ..request.take_options(&route, meter) };
+        let route = self.route(&request.method, request.key.as_deref());
+        let Choices { retries, fails_fast, is_detached, .. } = self.1;
+        let inheritance = if is_detached { Inheritance::AllButDeadline } else { Inheritance::Everything };
+        let options = CallOptions { retries, fails_fast, inheritance, ..request.take_options(&route, meter) };
         (route, options)
     }
 

@@ -7,6 +7,7 @@ use std::{
     pin::pin,
     sync::{Arc, OnceLock},
     task::Waker,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -401,26 +402,38 @@ impl CallAttempts {
         }
     }
 
+    /// Whether the endpoint declares the method one-way.
+    pub(crate) fn is_one_way(&self, endpoint: &ReachedEndpoint) -> bool {
+        match endpoint {
+            ReachedEndpoint::Remote { channel, .. } => channel.is_one_way(self.terms.method),
+            ReachedEndpoint::Local(local) => self.is_one_way_at(local),
+        }
+    }
+
+    pub(super) fn is_one_way_at(&self, local: &Endpoint) -> bool {
+        self.local_method(local).is_ok_and(|found| found.method.one_way)
+    }
+
     /// Performs a call or a one-way send, depending on how the service declares the method. Used by tools,
-    /// which know only the method's name.
-    pub(crate) async fn call_or_send(&mut self, arguments: &Bytes) -> Result<RawReply, Failure> {
+    /// which know only the method's name. `timeout` is the caller's own, which alone applies to a send.
+    pub(crate) async fn call_or_send(
+        &mut self,
+        arguments: &Bytes,
+        timeout: Option<Duration>,
+    ) -> Result<RawReply, Failure> {
         let method = self.terms.method;
         loop {
             let endpoint = self.reach(Purpose::Call).await?;
-            let is_one_way = match &endpoint {
-                ReachedEndpoint::Remote { channel, .. } if channel.has_streams(method) => {
-                    return Err(streams_required(&self.route.spec.methods[method].name));
-                }
-                ReachedEndpoint::Remote { channel, .. } => channel.is_one_way(method),
-                ReachedEndpoint::Local(local) => self.local_method(local).is_ok_and(|it| it.method.one_way),
-            };
-            if is_one_way {
+            if matches!(&endpoint, ReachedEndpoint::Remote { channel, .. } if channel.has_streams(method)) {
+                return Err(streams_required(&self.route.spec.methods[method].name));
+            }
+            if self.is_one_way(&endpoint) {
                 if let ReachedEndpoint::Remote { channel, .. } = &endpoint {
                     channel.request_updates();
                 }
                 // Pick again, since a send neither probes an instance nor goes to a running canary.
                 self.terms.expect_no_reply();
-                let head = self.terms.one_way_head();
+                let head = self.terms.turn_into_send(self.node.config(), timeout);
                 self.send(&head, arguments).await?;
                 return RawReply::of(self.route.spec.codec, &());
             }

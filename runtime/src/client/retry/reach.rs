@@ -145,6 +145,9 @@ impl CallAttempts {
             }
             let (all_failed, is_offered) = {
                 let table = self.route.table(&self.node);
+                if let Some(own) = table.own_starting().filter(|own| self.is_one_way_at(own)) {
+                    return Ok(PickedEndpoint::Local(Arc::clone(own)));
+                }
                 let call = (purpose == Purpose::Call)
                     .then(|| self.route.counted_call(self.terms.method, Instant::now()));
                 if let Some(picked) = table.pick(&self.pick_request(call))
@@ -255,6 +258,9 @@ pub(crate) fn reach_now(
     skips_local: bool,
 ) -> Option<ReachedEndpoint> {
     let (table, mut excluded) = (route.table(node), Vec::new());
+    if let Some(own) = table.own_starting() {
+        return Some(ReachedEndpoint::Local(Arc::clone(own)));
+    }
     loop {
         let request = PickRequest { excluded: &excluded, skips_local, ..PickRequest::default() };
         let remote = match picked.take().or_else(|| table.endpoint(&table.pick(&request)?))? {

@@ -352,11 +352,18 @@ impl Route {
                 node.service(service).filter(|_| own.is_none_or(|own| place(own).is_some()))
             }
         };
+        let unready = self.unready_local(node).filter(|_| local.is_none() && admits(node.name(), node.id()));
         let pool = self.pool(node, &snapshot, &remotes, local.as_ref(), &place);
         let chosen =
             if let Selection::Chosen(instance) = selection { Some(Arc::clone(instance)) } else { None };
         let group = Mutex::new(None);
-        self.table.store(Arc::new(EndpointTable { version, local, remotes, pool, chosen, group, policy }));
+        self.table.store(Arc::new(EndpointTable { version, local, unready, remotes, pool, chosen, group, policy }));
+    }
+
+    /// This node's instance, if it is not ready. One with entities does not know yet which keys it will own.
+    fn unready_local(&self, node: &NodeInner) -> Option<Arc<Endpoint>> {
+        let is_here = self.spec.target.is_none_or(|target| target == Target::here(node, None));
+        node.unready_service(&self.spec.service).filter(|unready| is_here && !unready.has_entities())
     }
 
     fn policy(

@@ -29,6 +29,8 @@ pub(crate) struct EndpointTable {
     pub(crate) version: TableVersion,
     /// The endpoint on this node, if there is one.
     pub(crate) local: Option<Arc<Endpoint>>,
+    /// The endpoint on this node while it is not ready. See [`own_starting`](Self::own_starting).
+    pub(crate) unready: Option<Arc<Endpoint>>,
     pub(crate) remotes: Vec<RemoteEndpoint>,
     /// The balancer, set if there are several endpoints. Its members are `remotes`, followed by `local`.
     pub(crate) pool: Option<Pool>,
@@ -129,10 +131,17 @@ impl EndpointTable {
     /// Picks the endpoint of a one-way send.
     #[inline]
     pub(crate) fn pick_for_send(&self, skips_local: bool) -> Option<Picked<'_>> {
-        if self.local.is_some() && !skips_local && self.is_uniform() {
+        if (self.local.is_some() && !skips_local && self.is_uniform()) || self.own_starting().is_some() {
             return Some(Picked { remote: None, instance: None, basis: None });
         }
         self.pick(&PickRequest { skips_local, ..PickRequest::default() })
+    }
+
+    /// The endpoint on this node, if the code that is being polled starts it. It takes that code's one-way sends,
+    /// although it accepts no calls yet.
+    #[inline]
+    pub(crate) fn own_starting(&self) -> Option<&Arc<Endpoint>> {
+        self.unready.as_ref().filter(|unready| unready.is_started_by_caller())
     }
 
     /// Whether any endpoint is as good as another.
@@ -169,7 +178,7 @@ impl EndpointTable {
     pub(crate) fn endpoint(&self, picked: &Picked<'_>) -> Option<PickedEndpoint> {
         match picked.remote {
             Some(target) => Some(PickedEndpoint::Remote(Arc::clone(&target.remote))),
-            None => self.local.clone().map(PickedEndpoint::Local),
+            None => self.local.as_ref().or(self.unready.as_ref()).cloned().map(PickedEndpoint::Local),
         }
     }
 

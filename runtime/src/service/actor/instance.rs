@@ -19,6 +19,7 @@ use crate::{
         Inbox, ServiceCore,
         actor::{ServiceMessage, ServiceState, factory::StateDefinition, mailbox::MessageReceiver},
         lifecycle::warm_up::{WarmUp, WarmUpHook},
+        starting,
     },
     supervisor::{RestartOnDemand, RestartPolicy},
 };
@@ -51,6 +52,7 @@ impl Instance {
             state.start().await?;
             Ok(Some(state))
         };
+        let start = starting::step_of(self.core.address(), start);
         let Some(mut state) = Box::pin(self.starting(start)).await? else { return Ok(()) };
         self.accept_calls(&messages)?;
         loop {

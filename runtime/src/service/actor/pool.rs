@@ -18,6 +18,7 @@ use crate::{
         Mailbox,
         actor::{ServiceMessage, instance::Instance, mailbox::MessageReceiver},
         lifecycle::tasks::row_of,
+        starting,
     },
     supervisor::{RestartHistory, RestartPolicy},
     task::{self, Owned},
@@ -155,9 +156,13 @@ async fn run_member(
 ) -> Result<(), ActorProcessingErr> {
     let messages = MessageReceiver::default();
     let core = Arc::new(instance.core.of_member(index));
-    let Some(mut state) = instance.create_state(&core, &messages).await? else { return Ok(()) };
-    instance.warm_up().await?;
-    state.start().await?;
+    let start = async {
+        let Some(mut state) = instance.create_state(&core, &messages).await? else { return Ok(None) };
+        instance.warm_up().await?;
+        state.start().await?;
+        Ok::<_, ActorProcessingErr>(Some(state))
+    };
+    let Some(mut state) = Box::pin(starting::step_of(instance.core.address(), start)).await? else { return Ok(()) };
     // Ignore a send error, which means that the pool has stopped.
     drop(events.send((index, Event::Started(messages.mailbox()))).await);
     loop {

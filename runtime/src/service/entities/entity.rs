@@ -13,7 +13,7 @@ use crate::{
     call::{Failure, Reason, waiter::StoppingHook},
     limit::Limiter,
     service::{
-        Inbox,
+        Envelope, Inbox,
         entities::{ManagerParts, ManagerSignals, absences::Staleness, activation::Activation, usage::Usage},
         keys::HeldKey,
     },
@@ -95,6 +95,25 @@ pub(super) enum Phase {
     Backoff,
     /// Not active. The next call activates it.
     Inactive,
+}
+
+/// The kind of a new call, which decides how long the entity's queue may be.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Arrival {
+    Call,
+    Send,
+    /// A send of the entity to itself. Its sender has checked the limit.
+    OwnSend,
+}
+
+impl Arrival {
+    pub(super) fn of(envelope: &Envelope) -> Self {
+        match envelope.is_one_way() {
+            true if envelope.conditions.head.labels.is_overdrawn() => Self::OwnSend,
+            true => Self::Send,
+            false => Self::Call,
+        }
+    }
 }
 
 /// When an activation started, and when calls last used it.
@@ -284,15 +303,19 @@ impl Entity {
     }
 
     /// Returns the failure for a new call, if the entity cannot accept it. `limiter` limits its queue.
-    pub(super) fn refusal(&self, limiter: &Limiter, is_one_way: bool, now: Instant) -> Option<Failure> {
+    pub(super) fn refusal(&self, limiter: &Limiter, arrival: Arrival, now: Instant) -> Option<Failure> {
         if let Some(Lockout { until, why }) = &self.lockout
             && now < *until
         {
             let detail = format!("the entity `{}` has failed too often: {why}", self.key);
             return Some(Failure::not_executed(Reason::Unavailable, detail));
         }
-        // One-way sends get a longer queue, because they have no caller that could retry.
-        let queue = if is_one_way { limiter.max().max(ONE_WAYS_MAX) } else { limiter.max() };
+        let queue = match arrival {
+            Arrival::Call => limiter.max(),
+            // One-way sends get a longer queue, because they have no caller that could retry.
+            Arrival::Send => limiter.max().max(ONE_WAYS_MAX),
+            Arrival::OwnSend => return None,
+        };
         if self.inbox.waiting() < queue {
             return None;
         }

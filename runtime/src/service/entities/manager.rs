@@ -30,7 +30,7 @@ use crate::{
         Batch, Envelope,
         entities::{
             Event, ManagerParts, ManagerSignals,
-            entity::{Entity, Phase},
+            entity::{Arrival, Entity, Phase},
             passivations::{PASSIVATIONS_MAX, Passivations},
         },
         keys::HeldKey,
@@ -156,7 +156,7 @@ impl EntityManager {
     fn wake_singleton(&mut self) {
         if self.parts.settings.is_singleton && !self.parts.core.host.drain().has_begun() {
             // The error means that another instance owns it, or that it is backing off.
-            drop(self.admit(&SINGLETON_KEY.into(), None, true));
+            drop(self.admit(&SINGLETON_KEY.into(), None, Arrival::Send));
         }
     }
 
@@ -210,7 +210,7 @@ impl EntityManager {
         {
             return self.reject(batch, envelope, &failure);
         }
-        if let Err(failure) = self.admit(key, waiter.as_ref(), envelope.is_one_way()) {
+        if let Err(failure) = self.admit(key, waiter.as_ref(), Arrival::of(&envelope)) {
             return self.reject(batch, envelope, &failure);
         }
         let (entity, deadline) = (&self.entities[key], envelope.conditions.deadline);
@@ -260,7 +260,7 @@ impl EntityManager {
     }
 
     /// Checks that the key's entity accepts a call. Creates the entity if necessary.
-    fn admit(&mut self, key: &Arc<str>, waiter: Option<&Waiter>, is_one_way: bool) -> Result<(), Failure> {
+    fn admit(&mut self, key: &Arc<str>, waiter: Option<&Waiter>, arrival: Arrival) -> Result<(), Failure> {
         let is_from_stopping_hook =
             waiter.is_some_and(|it| it.work == EntityWork::StoppingHook || it.stopping_hook.is_some());
         if self.is_stopping && !is_from_stopping_hook {
@@ -275,7 +275,7 @@ impl EntityManager {
         }
         let entity = self.entities.get(key).filter(|entity| !entity.is_leaving || is_from_stopping_hook);
         let entity = entity.ok_or_else(|| self.parts.core.keys().moved_failure(key))?;
-        if let Some(failure) = entity.refusal(&self.parts.settings.queue, is_one_way, Instant::now()) {
+        if let Some(failure) = entity.refusal(&self.parts.settings.queue, arrival, Instant::now()) {
             return Err(failure);
         }
         if entity.phase == Phase::Inactive {
@@ -468,7 +468,7 @@ impl EntityManager {
                 drop(sender.send(Event::BackoffElapsed(key)).await);
             });
         } else if let Some(failure) =
-            entity.refusal(&self.parts.settings.queue.clone().with_max(0), false, now)
+            entity.refusal(&self.parts.settings.queue.clone().with_max(0), Arrival::Call, now)
         {
             self.reject_queued_calls(key, &failure);
         }

@@ -64,6 +64,7 @@ pub(crate) struct Options {
     pub(crate) timeout_ms: Option<Number>,
     pub(crate) retries: Option<u32>,
     pub(crate) fail_fast: Option<bool>,
+    pub(crate) detached: Option<bool>,
     pub(crate) idempotency_key: Option<String>,
     pub(crate) metadata: Option<BTreeMap<String, String>>,
     pub(crate) traceparent: Option<String>,

@@ -30,6 +30,8 @@ class CallOptions(TypedDict, total=False):
     at: str | None
     #: Fails at once if the service has no instance.
     fail_fast: bool | None
+    #: Frees a handler's call from the handler's deadline.
+    detached: bool | None
 
 
 _OPTIONS = CallOptions.__optional_keys__

@@ -11,9 +11,11 @@ use qmesh::policy::Policy;
 use super::{probes::PROBES, ways::WAYS};
 
 /// What the search finds besides options and ways.
-const OTHER_NAMES: [&str; 5] = [
+const OTHER_NAMES: [&str; 6] = [
     // The call itself, and its client.
     "method arguments download called call call_metered from_client",
+    // It has an effect only within a handler: see `tests/mesh/nested.rs`.
+    "detached",
     // How `qmesh call` reaches a node or a qtalk peer.
     "target peer_format raw server_ca server_token",
     // Plain metadata.
