@@ -60,8 +60,8 @@ const GREETED_PEERS_MAX: usize = 8;
 /// for name in ["lobby", "cellar"] {
 ///     let (credentials, session) = (identity.credentials(name)?, Arc::<Session>::default());
 ///     let id = credentials.id();
-///     let announcement =
-///         Announcement { state: NodeState::Ready, addresses: vec![], zone: None, services: vec![] };
+///     let (addresses, services, unready) = (vec![], vec![], vec![]);
+///     let announcement = Announcement { state: NodeState::Ready, addresses, zone: None, services, unready };
 ///     let map = GopherMap::start(Config::local(), credentials, 1, announcement, session.clone()).await?;
 ///     session.own.get_or_init(|| id);
 ///     started.push((id, map, session));
@@ -335,6 +335,7 @@ impl GopherMap {
             own.state = NodeState::Gone;
             own.addresses.clear();
             own.services.clear();
+            own.unready.clear();
         });
         if announced.is_ok() {
             let _may_time_out = timeout(self.node.interval * 2, self.node.gossip.acknowledged()).await;

@@ -62,7 +62,7 @@ pub use self::{
     gopher_map::{AnnounceError, GopherMap, StartError},
     gossip::GossipStopped,
     neighbours::neighbours,
-    record::{Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, RecordTooLarge, ServiceRecord},
+    record::{Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, RecordTooLarge, ServiceRecord, UnreadyInstance, UnreadyService, UnreadyState},
     seeds::{SeedError, SeedSource},
     stats::{GossipStats, Rejection},
 };

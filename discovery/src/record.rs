@@ -4,11 +4,15 @@
 pub(crate) mod fuzzing;
 mod sealed;
 mod socket_id;
+mod unready;
 mod wire;
 
 use qmesh_transport::{Address, NodeId};
 
-pub use self::sealed::RecordTooLarge;
+pub use self::{
+    sealed::RecordTooLarge,
+    unready::{UnreadyInstance, UnreadyService, UnreadyState},
+};
 pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, signer};
 
 /// Maximum size of a signed record in bytes, including the signature and the certificate chain.
@@ -60,6 +64,8 @@ pub struct Announcement {
     pub zone: Option<String>,
     /// The services that the node offers.
     pub services: Vec<ServiceRecord>,
+    /// The services that it has, but does not offer. Peers get them only if the record has room.
+    pub unready: Vec<UnreadyService>,
 }
 
 /// A node's decoded and verified record. It was signed by the key from which the node's id derives, and its
@@ -88,6 +94,8 @@ pub struct NodeRecord {
     pub zone: Option<String>,
     /// The services that the node offers.
     pub services: Vec<ServiceRecord>,
+    /// The services that it has, but does not offer. A full record omits them.
+    pub unready: Vec<UnreadyService>,
 }
 
 impl NodeRecord {

@@ -41,8 +41,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) type Spawn =
     Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
 
-/// A function that runs when a child is stopped permanently.
-pub(crate) type OnPermanentStop = Box<dyn Fn() + Send + Sync + 'static>;
+/// A function that tells a child's owner of a failure.
+pub(crate) type Notification = Box<dyn Fn() + Send + Sync + 'static>;
 
 /// The description of a child.
 pub(crate) struct ChildSpec {
@@ -52,8 +52,10 @@ pub(crate) struct ChildSpec {
     /// `None` if the child is never restarted and its exit is not reported.
     pub(crate) restart: Option<RestartPolicy>,
     pub(crate) spawn: Spawn,
+    /// Called after each failure that a restart follows. The tree then has its reason.
+    pub(crate) on_failure: Option<Notification>,
     /// Called once when the child failed more often than its policy allows.
-    pub(crate) on_permanent_stop: Option<OnPermanentStop>,
+    pub(crate) on_permanent_stop: Option<Notification>,
     /// Reports the child's load for the supervision tree.
     pub(crate) probe: Option<ActorProbe>,
 }
@@ -121,7 +123,7 @@ impl ChildSpec {
     /// A part of the node, which is always restarted.
     pub(crate) fn permanent(name: String, kind: ActorKind, spawn: Spawn) -> Self {
         let restart = Some(RestartPolicy::forever());
-        Self { name, kind, restart, spawn, on_permanent_stop: None, probe: None }
+        Self { name, kind, restart, spawn, on_failure: None, on_permanent_stop: None, probe: None }
     }
 
     /// A child that runs the work of `start` once.
@@ -383,6 +385,7 @@ impl State {
             Some(delay) => {
                 tracing::debug!(target: "qmesh::runtime", path, reason, ?delay, "failed and is waiting to restart");
                 self.tree.restarting(&path, reason);
+                child.spec.on_failure.iter().for_each(|on_failure| on_failure());
                 let (name, generation) = (name.to_owned(), child.generation);
                 let myself = myself.clone();
                 child.backoff = Some(task::spawn(async move {

@@ -3,13 +3,13 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use qmesh::{
-    Node, Receiver, RestartPolicy, Server, diagnostics::ActorState, directory::NodeState, server::WarmUp,
+    Node, NodeRef, Outcome, Reason, Receiver, RestartPolicy, Rules, Server, ServiceClient, diagnostics::ActorState, directory::NodeState, server::WarmUp,
 };
 use qmesh_tests::{
     EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
@@ -179,7 +179,7 @@ async fn a_service_whose_warm_up_keeps_failing_fails_permanently() {
     sleep(secs(1)).await;
     assert_eq!((announced(&host), state(&host)), (vec![], (ActorState::Failed, 2)));
     let failure = host.client::<CacheClient>().node().timeout(millis(100)).await.unwrap_err();
-    assert_eq!(failure.outcome(), qmesh::Outcome::NotSent, "{failure}");
+    assert_eq!(failure.outcome(), Outcome::NotSent, "{failure}");
     TestMesh::shut_down([host]).await;
 }
 
@@ -191,7 +191,7 @@ async fn a_service_that_panics_warms_up_again() {
     let guest = mesh.node("guest").start().await.unwrap();
     let cache = guest.client::<CacheClient>();
     cache.node().await.unwrap();
-    assert_eq!(cache.fall().await.unwrap_err().outcome(), qmesh::Outcome::Unknown);
+    assert_eq!(cache.fall().await.unwrap_err().outcome(), Outcome::Unknown);
     let panicked_at = Instant::now();
     // The call uses the open channel, and waits there.
     assert_eq!(cache.node().await.unwrap(), "node-0");
@@ -223,4 +223,119 @@ async fn shutdown_cancels_a_warm_up() {
     assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
     sleep(millis(10)).await;
     assert_eq!(Arc::strong_count(&alive), 1);
+}
+
+/// A cache whose warm-up takes three seconds, and fails until `is_up` is set.
+fn failing_server(is_up: &Arc<AtomicBool>) -> Server<CacheContract, CacheService> {
+    let is_up = Arc::clone(is_up);
+    CacheServer::new(|| CacheService).ready_when(move |_| {
+        let is_up = Arc::clone(&is_up);
+        async move {
+            sleep(secs(3)).await;
+            if is_up.load(Relaxed) { Ok(()) } else { Err("db.internal\nis down") }
+        }
+    })
+}
+
+/// Checks what all kinds of callers on these nodes learn.
+async fn assert_callers_learn(nodes: &[Node], expected: &str) {
+    for node in nodes {
+        let cache = node.client::<CacheClient>();
+        let by_name = node.dynamic("tests.Cache").call("node", &serde_json::json!({})).fail_fast().await;
+        for failure in [
+            cache.node().timeout(millis(10)).await.unwrap_err(),
+            cache.at("node-0").node().fail_fast().await.unwrap_err(),
+            cache.by_key("ada").note().fail_fast().await.unwrap_err(),
+            cache.list().fail_fast().await.unwrap_err(),
+            by_name.unwrap_err().failure().unwrap().clone(),
+        ] {
+            assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::NoEndpoint));
+            assert_eq!(failure.detail(), expected, "on {}", node.name());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_learn_why_a_service_cannot_start() {
+    let is_up = Arc::default();
+    let nodes = TestMesh::new().host_and_guest(|host| host.serve(failing_server(&is_up))).await;
+    assert_callers_learn(&nodes, "tests.Cache on node-0 is still starting").await;
+    sleep(secs(4)).await;
+    let expected = "tests.Cache on node-0 cannot start: its warm-up failed: db.internal is down";
+    assert_callers_learn(&nodes, expected).await;
+
+    let referred = nodes[0].remote::<CacheClient>().unwrap().client(&nodes[1]);
+    let failure = referred.node().timeout(secs(1)).await.unwrap_err();
+    assert!(failure.detail().ends_with(expected), "{failure}");
+    // `qmesh call` first asks its node for the service's methods, as this does.
+    assert_eq!(NodeRef::from(&nodes[1]).describe("tests.Cache").await.unwrap_err().detail(), expected);
+
+    is_up.store(true, Relaxed);
+    nodes[1].client::<CacheClient>().node().await.unwrap();
+    assert!(nodes[1].directory().snapshot().unready("tests.Cache").is_empty());
+    TestMesh::shut_down(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_learn_why_a_service_was_given_up_until_it_is_stopped() {
+    let nodes = TestMesh::new().host_and_guest(|host| host).await;
+    let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
+    let served = nodes[0].serve(failing_server(&Arc::default()).restart(never)).await.unwrap();
+    sleep(secs(4)).await;
+    let expected = "tests.Cache on node-0 failed too often and is no longer restarted: its warm-up failed: \
+                    db.internal is down";
+    assert_callers_learn(&nodes, expected).await;
+    served.stop().await;
+    sleep(secs(1)).await;
+    let failure = nodes[1].client::<CacheClient>().node().fail_fast().await.unwrap_err();
+    assert!(failure.detail().starts_with("no node serves tests.Cache"), "{failure}");
+    TestMesh::shut_down(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_restricted_service_stays_on_its_node() {
+    let rules = || Rules::new().allow(["*"], ["*"]).unwrap();
+    for has_own_rules in [true, false] {
+        let server = failing_server(&Arc::default());
+        let server = if has_own_rules { server.authorize_by(rules()) } else { server };
+        let nodes = TestMesh::new().host_and_guest(|host| host.serve(server)).await;
+        sleep(secs(4)).await;
+        if !has_own_rules {
+            nodes[0].authorize_by(rules());
+            sleep(millis(500)).await;
+        }
+        assert_callers_learn(&nodes, "tests.Cache on node-0 cannot start; the log of node-0 says why").await;
+        TestMesh::shut_down(nodes).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_call_learns_why_the_factory_fails_after_a_panic() {
+    expect_panics();
+    let tries = AtomicU64::new(0);
+    let server = CacheServer::try_new(move || match tries.fetch_add(1, Relaxed) {
+        0 => Ok(CacheService),
+        _ => Err("the disk is full"),
+    });
+    let host = TestMesh::new().node("node-0").serve(server).start().await.unwrap();
+    let cache = host.client::<CacheClient>();
+    let (_fell, queued) = tokio::join!(biased; cache.fall(), cache.node());
+    let failure = queued.unwrap_err();
+    assert!(failure.detail().contains("tests.Cache on node-0 cannot start: the disk is full"), "{failure}");
+    host.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_learn_why_an_entity_cannot_start() {
+    for policy in [RestartPolicy::default(), RestartPolicy::forever()] {
+        let fails = async |_: &mut CacheService, _: &qmesh::Context| Err::<(), _>("the disk is full");
+        let server = CacheServer::per_key(|_| CacheService).started(fails).restart(policy);
+        let nodes = TestMesh::new().host_and_guest(|host| host.serve(server)).await;
+        for node in &nodes {
+            let failure = node.client::<CacheClient>().by_key("ada").node().await.unwrap_err();
+            let detail = failure.detail();
+            assert!(detail.contains("`ada` could not start") && detail.contains("the disk is full"), "{failure}");
+        }
+        TestMesh::shut_down(nodes).await;
+    }
 }

@@ -1,13 +1,14 @@
 //! One immutable view of the mesh.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
 use qmesh_transport::NodeId;
 
-use crate::{NodeRecord, NodeState};
+use crate::{NodeRecord, NodeState, UnreadyInstance};
 
 /// The live nodes and their services at one point in time. All lists are sorted.
 #[derive(Debug, Default)]
@@ -65,6 +66,18 @@ impl Snapshot {
     #[must_use]
     pub fn endpoints(&self, service: &str) -> &[Arc<NodeRecord>] {
         self.services.get(service).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the instances of a service that accept no calls, with the most serious state first. Draining nodes are
+    /// excluded.
+    #[must_use]
+    pub fn unready(&self, service: &str) -> Vec<UnreadyInstance<'_>> {
+        let nodes = self.nodes().filter(|node| node.state != NodeState::Draining);
+        let mut instances = Vec::from_iter(nodes.filter_map(|node| {
+            Some(UnreadyInstance { node, service: node.unready.iter().find(|it| it.name == service)? })
+        }));
+        instances.sort_by_key(|instance| Reverse(instance.service.state));
+        instances
     }
 
     /// The names of all services that have an endpoint, sorted.

@@ -28,6 +28,7 @@ fn announcement() -> Announcement {
         addresses: vec![Address::memory("lobby")],
         zone: None,
         services: Vec::new(),
+        unready: Vec::new(),
     }
 }
 

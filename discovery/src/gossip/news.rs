@@ -121,7 +121,7 @@ mod tests {
     fn filter_with(nodes: &[Credentials]) -> Filter {
         let mut filter = Filter::new(nodes[0].clone(), 100);
         let announcement =
-            Announcement { state: NodeState::Ready, addresses: Vec::new(), zone: None, services: Vec::new() };
+            Announcement { state: NodeState::Ready, addresses: Vec::new(), zone: None, services: Vec::new(), unready: Vec::new() };
         let order = Order { incarnation: 1, generation: 1, version: 1 };
         for node in &nodes[1..] {
             let sealed = Sealed::seal(node, order, &announcement).unwrap();

@@ -16,7 +16,7 @@ use qmesh_transport::{Address, CertificateRefused, Credentials, PeerIdentity, Ro
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::{
-    Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, SUCCESSION_BYTES_MAX, ServiceRecord,
+    Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, SUCCESSION_BYTES_MAX, ServiceRecord, UnreadyService, UnreadyState,
     socket_id::socket_id_of, wire,
 };
 
@@ -79,9 +79,7 @@ impl Sealed {
         let mut record = wire_record(order, announcement);
         let mut envelope = envelope(credentials, &record);
         let limit = limit_for(&credentials.peer_identity());
-        if envelope.encoded_len() > limit && !record.sockets.is_empty() {
-            // Drop the Unix sockets to save space. Peers on this host can use the other addresses.
-            record.sockets.clear();
+        while envelope.encoded_len() > limit && shorten(&mut record) {
             envelope = self::envelope(credentials, &record);
         }
         let bytes = envelope.encoded_len();
@@ -99,6 +97,7 @@ impl Sealed {
             addresses: announcement.addresses.clone(),
             zone: announcement.zone.clone(),
             services: announcement.services.clone(),
+            unready: announcement.unready.clone(),
         };
         Ok(Self { text: BASE64_NOPAD.encode(&envelope.encode_to_vec()).into(), record: Arc::new(record) })
     }
@@ -107,13 +106,28 @@ impl Sealed {
     /// restart. A restart drops the succession certificate, and with it the higher limit.
     pub(crate) fn spare_bytes(credentials: &Credentials, order: Order, announcement: &Announcement) -> usize {
         let mut record = wire_record(order, announcement);
-        record.sockets.clear();
+        while shorten(&mut record) {}
         let mut envelope = envelope(credentials, &record);
         if credentials.id() != credentials.peer_identity().key_id() {
             envelope.certificates.pop();
         }
         RECORD_BYTES_MAX.saturating_sub(envelope.encoded_len())
     }
+}
+
+/// Drops the least important optional part of a record. Returns `false` if none is left.
+fn shorten(record: &mut wire::Record) -> bool {
+    if let Some(service) = record.unready.iter_mut().rfind(|service| service.why.is_some()) {
+        service.why = None;
+    } else if !record.unready.is_empty() {
+        record.unready.clear();
+    } else if !record.sockets.is_empty() {
+        // Peers on this host can use the other addresses.
+        record.sockets.clear();
+    } else {
+        return false;
+    }
+    true
 }
 
 /// The maximum size of a node's record.
@@ -211,6 +225,7 @@ pub(super) fn node_record(peer: &PeerIdentity, record: wire::Record) -> Result<N
         addresses: sockets.map(|socket| Address::Unix(socket.path)).chain(others).collect(),
         zone: record.zone,
         services: record.services.into_iter().map(ServiceRecord::from).collect(),
+        unready: record.unready.into_iter().map(UnreadyService::from).collect(),
     })
 }
 
@@ -240,6 +255,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
         zone: announcement.zone.clone(),
         services: announcement.services.iter().cloned().map(wire::Service::from).collect(),
         sockets,
+        unready: announcement.unready.iter().cloned().map(wire::Unready::from).collect(),
         // 0.1.4 checks these four; remove with 0.1.6.
         accepts_succession: true,
         answers_roll_calls: true,
@@ -261,5 +277,32 @@ impl From<ServiceRecord> for wire::Service {
     fn from(service: ServiceRecord) -> Self {
         let ServiceRecord { name, version, weight, fingerprint } = service;
         Self { name, version, weight, fingerprint }
+    }
+}
+
+// === impl UnreadyService ===
+
+impl From<wire::Unready> for UnreadyService {
+    fn from(service: wire::Unready) -> Self {
+        // A state of a later version reads as `NotReady`.
+        let state = match service.state() {
+            wire::UnreadyState::NotReady => UnreadyState::NotReady,
+            wire::UnreadyState::Starting => UnreadyState::Starting,
+            wire::UnreadyState::Failing => UnreadyState::Failing,
+            wire::UnreadyState::GivenUp => UnreadyState::GivenUp,
+        };
+        Self { name: service.name, state, why: service.why }
+    }
+}
+
+impl From<UnreadyService> for wire::Unready {
+    fn from(UnreadyService { name, state, why }: UnreadyService) -> Self {
+        let state = match state {
+            UnreadyState::NotReady => wire::UnreadyState::NotReady,
+            UnreadyState::Starting => wire::UnreadyState::Starting,
+            UnreadyState::Failing => wire::UnreadyState::Failing,
+            UnreadyState::GivenUp => wire::UnreadyState::GivenUp,
+        };
+        Self { name, state: state.into(), why }
     }
 }

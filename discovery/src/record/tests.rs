@@ -28,6 +28,7 @@ fn announcement() -> Announcement {
             weight: 5,
             fingerprint: 7,
         }],
+        unready: Vec::new(),
     }
 }
 
@@ -65,7 +66,7 @@ fn a_record_matches_the_golden_vectors() {
     // The states in the order of their numbers: 1 starting, 2 ready, 3 draining, 4 gone.
     let states = [NodeState::Starting, NodeState::Ready, NodeState::Draining, NodeState::Gone];
     let states = states.map(|state| {
-        let announcement = Announcement { state, addresses: vec![], zone: None, services: vec![] };
+        let announcement = Announcement { state, addresses: vec![], zone: None, services: vec![], unready: vec![] };
         let sealed = Sealed::seal(&credentials, ORDER, &announcement).unwrap();
         assert_eq!(open(&sealed.text, &credentials, now).unwrap().state, state);
         let envelope = BASE64_NOPAD.decode(sealed.text.as_bytes()).unwrap();
@@ -94,7 +95,7 @@ fn the_golden_record_is_read() {
     let record = open(&text, &credentials, now).unwrap();
     assert_eq!((record.name.as_str(), record.mesh.as_str()), ("lobby", "vectors"));
     assert_eq!((record.incarnation, record.order()), (1, (2, 3)));
-    let Announcement { state, addresses, zone, services } = announcement();
+    let Announcement { state, addresses, zone, services, .. } = announcement();
     assert_eq!((record.state, record.addresses, record.zone), (state, addresses, zone));
     assert_eq!(record.services, services);
     // The signature covers exactly the context (a fixed prefix) and the record.
@@ -201,6 +202,23 @@ fn the_size_limit_covers_the_whole_sealed_record() {
 }
 
 #[test]
+fn a_full_record_omits_the_failures_and_then_the_unready_services() {
+    let credentials = credentials();
+    let failures_read = |count: usize| {
+        let why = Some("w".repeat(256));
+        let unready = vec![UnreadyService { name: "n".repeat(60), state: UnreadyState::Failing, why }; count];
+        let sealed = Sealed::seal(&credentials, ORDER, &Announcement { unready, ..announcement() }).unwrap();
+        let record = open(&sealed.text, &credentials, UnixTime::now()).unwrap();
+        assert_eq!(record.services, announcement().services);
+        Vec::from_iter(record.unready.iter().map(|service| service.why.is_some()))
+    };
+    assert_eq!(failures_read(2), [true; 2]);
+    let some = failures_read(20);
+    assert_eq!((some.len(), some[0], some[19]), (20, true, false));
+    assert_eq!(failures_read(70), [false; 0]);
+}
+
+#[test]
 fn only_a_new_key_raises_the_size_limit() {
     let authority = Authority::ephemeral("test").unwrap();
     let issue = || authority.issue("lobby", qmesh_transport::Role::Node).unwrap().credentials().unwrap();
@@ -253,8 +271,11 @@ fn any_announcement() -> impl Strategy<Value = Announcement> {
         weight,
         fingerprint,
     });
-    let parts = (state, vec(address, 0..4), prop::option::of(".{0,20}"), vec(service, 0..6));
-    parts.prop_map(|(state, addresses, zone, services)| Announcement { state, addresses, zone, services })
+    let states = [UnreadyState::NotReady, UnreadyState::Starting, UnreadyState::Failing, UnreadyState::GivenUp];
+    let unready = (".{1,20}", prop::sample::select(states.to_vec()), prop::option::of(".{0,20}"));
+    let unready = unready.prop_map(|(name, state, why)| UnreadyService { name, state, why });
+    let parts = (state, vec(address, 0..4), prop::option::of(".{0,20}"), vec(service, 0..6), vec(unready, 0..3));
+    parts.prop_map(|(state, addresses, zone, services, unready)| Announcement { state, addresses, zone, services, unready })
 }
 
 proptest! {

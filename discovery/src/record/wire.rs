@@ -43,6 +43,28 @@ pub(super) struct Record {
     /// Whether the node can place keys by the shares of a split.
     #[prost(bool, tag = "12")]
     pub(super) splits_keys: bool,
+    #[prost(message, repeated, tag = "14")]
+    pub(super) unready: Vec<Unready>,
+}
+
+/// A service that the node has, but does not offer.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct Unready {
+    #[prost(string, tag = "1")]
+    pub(super) name: String,
+    #[prost(enumeration = "UnreadyState", tag = "2")]
+    pub(super) state: i32,
+    #[prost(string, optional, tag = "3")]
+    pub(super) why: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, prost::Enumeration)]
+#[repr(i32)]
+pub(super) enum UnreadyState {
+    NotReady = 0,
+    Starting = 1,
+    Failing = 2,
+    GivenUp = 3,
 }
 
 /// A Unix socket on which the node listens.

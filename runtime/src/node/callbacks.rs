@@ -103,6 +103,7 @@ impl NodeInner {
             kind: ActorKind::Callback,
             restart: Some(restart),
             spawn,
+            on_failure: None,
             on_permanent_stop: Some(Box::new(on_permanent_stop)),
             probe: Some(probe(endpoint)),
         };

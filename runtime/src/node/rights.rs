@@ -39,6 +39,8 @@ impl NodeInner {
     pub(crate) fn replace_rules(&self, of: RuleSource, rules: &[Rules]) {
         self.warn_of_unmatched_denials(rules);
         self.rules().replace(of, rules);
+        // The rules decide whether the record may have the failures of services.
+        self.announce_unready();
         self.reauthorize();
     }
 

@@ -1,6 +1,8 @@
 //! A node's local services: starting them, announcing them in the directory, and removing them after too many
 //! failures.
 
+mod unready;
+
 use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
@@ -33,7 +35,7 @@ use crate::{
         AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, StoreHealth,
         access::authorize::Policy,
     },
-    supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec, Tree},
+    supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec, Notification, Tree},
     task::Shards,
     telemetry::{Telemetry, counters::Counters, history::History},
 };
@@ -65,6 +67,8 @@ struct OfferedService {
     /// companion accepts calls only while the main service does.
     main: Option<Arc<str>>,
     has_been_ready: AtomicBool,
+    /// Whether it has failed since it was last ready.
+    is_failing: AtomicBool,
 }
 
 impl OfferedService {
@@ -233,11 +237,10 @@ impl NodeInner {
     }
 
     fn report_ready(&self, service: &str, ready: bool) {
-        let is_first_start = self
-            .services
-            .offers
-            .get(service)
-            .is_some_and(|offer| !offer.has_been_ready.fetch_or(ready, Relaxed));
+        let is_first_start = self.services.offers.get(service).is_some_and(|offer| {
+            offer.is_failing.fetch_and(!ready, Relaxed);
+            !offer.has_been_ready.fetch_or(ready, Relaxed)
+        });
         let is_routine = is_first_start && self.serves_internal(service);
         let service = service.to_owned();
         let event = match ready {
@@ -247,14 +250,15 @@ impl NodeInner {
         if is_routine { self.events().emit_internal(event) } else { self.events().emit(event) }
     }
 
-    /// Updates this node's services in the directory. Does nothing while the node is starting, because the
-    /// builder then announces them.
+    /// Updates this node's services in the directory. While the node is starting, it lists only those that are not
+    /// ready, because the builder then announces the others.
     pub(crate) fn announce_services(&self) -> Result<(), AnnounceError> {
         // `GopherMap` is the component that gossips this node's record.
         self.gopher_map().announce(|own| {
             if own.state != NodeState::Starting {
                 own.services = self.offered();
             }
+            own.unready = self.unready();
         })
     }
 
@@ -282,18 +286,13 @@ impl NodeInner {
         let (main, late_version) = (server.main(), server.version_slot());
         let policy = self.policy();
         let SpawnableService { endpoint, spawn, first_state } = server.start(Arc::<Self>::clone(self));
-        let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
-        let on_permanent_stop = move || {
-            if let Some(node) = node.upgrade() {
-                node.remove_failed_service(&failed);
-            }
-        };
         let spec = ChildSpec {
             name: format!("service/{name}"),
             kind: ActorKind::Service,
             restart: Some(restart),
             spawn,
-            on_permanent_stop: Some(Box::new(on_permanent_stop)),
+            on_failure: Some(self.notification(&name, Self::note_failure)),
+            on_permanent_stop: Some(self.notification(&name, Self::remove_failed_service)),
             probe: Some(probe(Arc::clone(&endpoint))),
         };
         let is_ready = endpoint.is_ready();
@@ -305,6 +304,7 @@ impl NodeInner {
                 late_version,
                 main,
                 has_been_ready: AtomicBool::new(false),
+                is_failing: AtomicBool::new(false),
             })),
         }
         if !Arc::ptr_eq(&policy, &self.policy()) {
@@ -315,9 +315,11 @@ impl NodeInner {
             self.report_ready(&name, false);
             // The start may send to the service.
             self.services_changed();
+            self.announce_unready();
         }
         self.parts.supervisor.start_and_await(spec, first_state).await.map_err(|why| {
             self.services.withdraw(&endpoint);
+            self.announce_unready();
             ServiceStartError::Actor(why)
         })?;
         if is_ready {
@@ -327,12 +329,22 @@ impl NodeInner {
         Ok(endpoint)
     }
 
+    /// Returns a function for the supervisor, which calls `handle` with the name of a service.
+    fn notification(self: &Arc<Self>, service: &Arc<str>, handle: fn(&Self, &str)) -> Notification {
+        let (node, service) = (Arc::downgrade(self), Arc::clone(service));
+        Box::new(move || {
+            if let Some(node) = node.upgrade() {
+                handle(&node, &service);
+            }
+        })
+    }
+
     /// Removes a service from the node and from the directory. Queued calls do not run.
     pub(crate) async fn stop_service(&self, endpoint: &Arc<Endpoint>) {
         let name = endpoint.name();
         self.services.given_up.remove_if(name, |_, given_up| Arc::ptr_eq(given_up, endpoint));
         if !self.services.withdraw(endpoint) {
-            return;
+            return self.announce_unready();
         }
         self.services.stores.remove(name);
         self.yields().remove(name);
@@ -364,7 +376,7 @@ impl NodeInner {
     }
 
     /// Removes a service that has failed more often than its policy allows. Queued calls do not
-    /// run. Their callers may be anonymous, so only the event and `doctor` have the service's last error.
+    /// run. Their callers may be anonymous, so their failure omits the service's last error.
     fn remove_failed_service(&self, name: &str) {
         let endpoint = self.services.offers.get(name).map(|offer| Arc::clone(&offer.endpoint));
         let Some(endpoint) = endpoint else { return };
@@ -509,6 +521,11 @@ impl Host for NodeInner {
 
     fn set_ready(&self, service: &ServiceCore, ready: bool) -> Result<(), String> {
         Self::set_ready(self, service, ready).map_err(|error| error.to_string())
+    }
+
+    fn why_unready(&self, service: &str) -> Option<String> {
+        let snapshot = self.snapshot();
+        snapshot.unready(service).iter().find(|it| it.node.id == self.id()).map(ToString::to_string)
     }
 
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {

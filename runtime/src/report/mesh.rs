@@ -54,8 +54,7 @@ pub struct ServiceInfo {
     pub nodes: Vec<String>,
     /// The distinct non-empty versions that the nodes announce.
     pub versions: Vec<String>,
-    /// The names of the nodes on which the service is warming up. Warming instances are not in the directory,
-    /// so the reporting node can list only itself.
+    /// The names of the nodes on which the service is warming up. The reporting node lists only itself.
     #[serde(default)]
     pub warming: Vec<String>,
     /// Whether it is an [internal](crate::Server::internal) service.

@@ -44,6 +44,8 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     /// # Errors
     /// The directory cannot be updated. The service accepts no calls.
     fn set_ready(&self, service: &ServiceCore, ready: bool) -> Result<(), String>;
+    /// Says why this node's instance of the service accepts no calls, in words that every member may read.
+    fn why_unready(&self, service: &str) -> Option<String>;
     /// The node itself, from which handlers create clients.
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
 }

@@ -131,9 +131,8 @@ async fn find_service(
     service: &str,
     options: &Options,
 ) -> Result<(Arc<Callee>, Option<Duration>), Failure> {
-    let absent = || not_sent(Reason::NoEndpoint, format!("no node serves {service}"));
     if options.fail_fast == Some(true) && catalog.is_missing(service) {
-        return Err(absent());
+        return Err(catalog.absence(service));
     }
     let Some(limit) = options.timeout() else { return Ok((catalog.get(service).await?, None)) };
     let (started, waiting) = (Instant::now(), async {
@@ -144,7 +143,7 @@ async fn find_service(
             }
         }
     });
-    let callee = timeout(limit, waiting).await.map_err(|_late| absent())??;
+    let callee = timeout(limit, waiting).await.map_err(|_late| catalog.absence(service))??;
     Ok((callee, Some(limit.saturating_sub(started.elapsed()))))
 }
 

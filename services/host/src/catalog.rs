@@ -48,6 +48,12 @@ impl Catalog {
             && self.services.lock().get(service).and_then(|it| it.latest()).is_none()
     }
 
+    /// The failure of a call that has found no instance.
+    pub(crate) fn absence(&self, service: &str) -> Failure {
+        let unready = self.node.directory().snapshot().unready(service).first().map(ToString::to_string);
+        Failure::new(Outcome::NotSent, Reason::NoEndpoint, unready.unwrap_or_else(|| format!("no node serves {service}")))
+    }
+
     /// Waits up to the node's call timeout for an instance.
     ///
     /// # Errors

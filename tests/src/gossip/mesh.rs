@@ -167,5 +167,6 @@ fn announcement(name: &str) -> Announcement {
         addresses: vec![Address::memory(name)],
         zone: None,
         services: vec![service],
+        unready: Vec::new(),
     }
 }

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
+use qmesh_discovery::NodeRecord;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
@@ -17,6 +18,7 @@ use crate::{
         },
         routing::table::PickedEndpoint,
     },
+    contract::Cause,
     node::NodeInner,
     service::wrong_name,
     task::ChangeSubscription,
@@ -205,11 +207,18 @@ impl CallAttempts {
     /// The failure for a call that reached no endpoint, because it timed out or fails fast.
     pub(crate) fn deadline_failure(&self) -> Failure {
         let (service, selection) = (&self.route.spec.service, &self.route.selection);
-        if let Some(last) = &self.last_failure {
-            return last.clone();
+        let why_unready = self.why_unready();
+        if let Some(mut last) = self.last_failure.clone() {
+            if let Some(why) = why_unready.filter(|why| !last.detail().contains(why)) {
+                last.add(&why);
+            }
+            return last;
         }
         if let Some(lockout) = self.node.lockout() {
             return lockout;
+        }
+        if let Some(why) = why_unready {
+            return Failure::not_sent(Reason::NoEndpoint, why).with_cause(Some(Cause::Internal));
         }
         let is_offered = !self.route.table(&self.node).is_empty();
         if let Some(node) = selection.node_name().filter(|_| is_offered) {
@@ -245,6 +254,19 @@ impl CallAttempts {
         let hint = if is_alone { discovery_hint(&self.node) } else { String::new() };
         let detail = format!("no node serves {service}; known services: {known}{hint}");
         Failure::not_sent(Reason::NoEndpoint, detail)
+    }
+
+    /// Explains an instance that accepts no calls, if no instance that the call may use does.
+    fn why_unready(&self) -> Option<String> {
+        let (snapshot, spec, selection) = (self.node.snapshot(), &self.route.spec, &self.route.selection);
+        let may_use = |node: &NodeRecord| match spec.target {
+            Some(target) => target.callback.is_none() && target.node == node.id,
+            None => selection.node_name().is_none() || selection.admits(&node.name, node.id),
+        };
+        if snapshot.endpoints(&spec.service).iter().any(|node| may_use(node)) {
+            return None;
+        }
+        snapshot.unready(&spec.service).iter().find(|it| may_use(it.node)).map(ToString::to_string)
     }
 }
 

@@ -140,8 +140,9 @@ impl Instance {
     /// Rejects the queued calls of a service that could not start, so that their callers can try another
     /// instance. One-way sends have no waiting caller and stay queued.
     fn reject_queued_calls(&self) {
-        let failure =
-            Failure::not_executed(Reason::Unavailable, format!("{} could not restart", self.core.name));
+        let service = &self.core.name;
+        let why = self.core.host.why_unready(service).map(|why| format!("; {why}")).unwrap_or_default();
+        let failure = Failure::not_executed(Reason::Unavailable, format!("{service} could not restart{why}"));
         self.inbox.refuse_where(|call, queued_at| {
             (!call.is_one_way() && queued_at.elapsed() >= RESTART_WAIT).then(|| failure.clone())
         });

@@ -288,13 +288,15 @@ impl Entity {
         {
             attempts.limit = Backoff::new(attempts.limit, Duration::MAX).without_jitter(1);
         }
+        if let Some(attempts) = &mut self.attempts {
+            (attempts.failed, attempts.why) = (attempts.failed.saturating_add(1), why.clone());
+        }
         let Some(policy) = policy else {
             // Without a policy, the backoff after a panic is constant. Only a call triggers reactivation, and
             // a growing backoff would delay the calls that do not panic.
             self.phase = Phase::Backoff;
-            let Some(attempts) = &mut self.attempts else { return Some(RESTART_BACKOFF.without_jitter(0)) };
-            (attempts.failed, attempts.why) = (attempts.failed.saturating_add(1), why);
-            return Some(RESTART_BACKOFF.without_jitter(attempts.failed - 1));
+            let earlier_failures = self.attempts.as_ref().map_or(0, |attempts| attempts.failed - 1);
+            return Some(RESTART_BACKOFF.without_jitter(earlier_failures));
         };
         let backoff = policy.decide(&mut self.failures, now);
         self.phase = if backoff.is_some() { Phase::Backoff } else { Phase::Inactive };

@@ -269,9 +269,9 @@ async fn find_service(
     Ok(typed.to_owned())
 }
 
-/// The error for a service that no node served. It omits what [`find_service`] already printed.
+/// The error for a service that no node served. The failure says why, if a node has the service.
 fn no_endpoint_error(failure: Failure, waited: Duration) -> Problem {
-    let what = format!("no node serves {}; waited {} for one", failure.service(), HumanDuration(waited));
+    let what = format!("{}; waited {}", failure.detail(), HumanDuration(waited));
     Problem::from(failure).with_message(what)
 }
 

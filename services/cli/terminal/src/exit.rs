@@ -240,7 +240,7 @@ impl From<Failure> for Problem {
         // No node received the call, so the outcome and the method add nothing to the message.
         if (failure.outcome(), failure.reason()) == (Outcome::NotSent, Reason::NoEndpoint) {
             return Self::new(Exit::NotSent, failure.detail())
-                .hint("correct the name, or start a node that serves it")
+                .hint("correct the name, or start a node that serves it; if one runs, `qmesh doctor` says what is wrong")
                 .facts(facts);
         }
         // `Incompatible` is not a usage error, since another node may accept the call.

@@ -141,12 +141,21 @@ impl Catalog {
                 Code::Unavailable,
                 format!("the gateway cannot load the contract of {name}: {why}"),
             )
+        } else if let Some(why) = self.why_unready(name).filter(|_| !self.has_endpoint(name)) {
+            Status::refusal(Code::Unavailable, why)
         } else if self.may_appear(name, &progress) {
             Status::refusal(Code::Unavailable, format!("the gateway does not know {name} yet"))
         } else {
             let refusal = Status::refusal(Code::Unimplemented, format!("the mesh has no service {name}"));
             Status { reason: "unknown_service", ..refusal }
         }
+    }
+
+    /// Says why the instances of a service accept no calls. External clients learn neither their nodes nor their errors.
+    pub(crate) fn why_unready(&self, name: &str) -> Option<String> {
+        let state = self.node.directory().snapshot().unready(name).first()?.service.state;
+        let advice = if state.has_failed() { "; `qmesh doctor` says why" } else { "" };
+        Some(format!("{name} {state}{advice}"))
     }
 
     /// Whether any node currently serves the service.

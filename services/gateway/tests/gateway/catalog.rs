@@ -120,3 +120,17 @@ async fn a_lock_file_fixes_the_field_numbers_of_arguments_and_answers() {
     let without_file = Fixture::cart().await;
     assert_ne!(without_file.post_with("/shop.Cart/AddItem", &protobuf, &add).await.status, StatusCode::OK);
 }
+
+#[tokio::test]
+async fn a_client_learns_that_a_service_cannot_start_but_not_the_error() {
+    let cart = crate::contract::CartServer::new(crate::basket::Basket::default);
+    let cart = cart.ready_when(|_| async { Err("db.internal is down") });
+    let mesh = Fixture::start(open_gateway(), |node| node).await;
+    let _shop = mesh.join("shop", |node| node.serve(cart)).await;
+    let total = async || mesh.post("/shop.Cart/Total", "{}").await;
+    let expected = "shop.Cart cannot start; `qmesh doctor` says why";
+    eventually("the gateway knows", async || total().await.text().contains(expected)).await;
+    let refused = total().await;
+    assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE);
+    assert!(!refused.text().contains("db.internal"), "{refused:?}");
+}
