@@ -151,8 +151,8 @@ async fn the_least_recently_used_entities_are_evicted_first() {
 #[tokio::test(start_paused = true)]
 async fn a_panic_loses_the_state_of_only_one_entity() {
     expect_panics();
-    let (node, account) =
-        single_node(accounts::server(&Store::default()).restart(qmesh::RestartPolicy::default())).await;
+    let policy = qmesh::RestartPolicy { intensity: 5, ..Default::default() };
+    let (node, account) = single_node(accounts::server(&Store::default()).restart(policy)).await;
     let (ada, bob) = (account.by_key("ada"), account.by_key("bob"));
     let mut events = node.events();
     ada.pay(1).await.unwrap();

@@ -206,7 +206,7 @@ async fn fail_during_a_call(restart: RestartPolicy) {
 
 #[tokio::test(start_paused = true)]
 async fn a_key_moves_only_after_the_calls_of_a_restarting_instance_finish() {
-    fail_during_a_call(RestartPolicy::default()).await;
+    fail_during_a_call(RestartPolicy { intensity: 5, ..RestartPolicy::default() }).await;
 }
 
 #[tokio::test(start_paused = true)]

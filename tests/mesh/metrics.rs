@@ -13,6 +13,9 @@ use qmesh::{
 use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, watch};
 use tokio::time::{sleep, timeout};
 
+/// The restarts after which the measured service is given up.
+const RESTARTS_MAX: u32 = 5;
+
 #[qmesh::service(name = "tests.Measured")]
 pub(crate) trait Measured {
     async fn ask(&self) -> u64;
@@ -154,8 +157,9 @@ impl Exported {
 async fn measured_nodes(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
     expect_panics();
     let (serving, calling) = (Meter::new(), Meter::new());
+    let policy = qmesh::RestartPolicy { intensity: RESTARTS_MAX, ..Default::default() };
     let server =
-        MeasuredServer::new(|| Service).restart(qmesh::RestartPolicy::default()).authorize(|_, _, method| {
+        MeasuredServer::new(|| Service).restart(policy).authorize(|_, _, method| {
             match method {
                 "secret" => qmesh::server::Decision::Deny,
                 _ => qmesh::server::Decision::Allow,
@@ -278,7 +282,7 @@ async fn a_call_by_name_carries_its_method_only_if_that_exists() {
 #[tokio::test(start_paused = true)]
 async fn a_service_that_has_failed_permanently_is_reported_as_not_ready() {
     let (serving, _calling, nodes) = measured_nodes(&TestMesh::new()).await;
-    for _ in 0..=qmesh::RestartPolicy::default().intensity {
+    for _ in 0..=RESTARTS_MAX {
         nodes[0].client::<MeasuredClient>().panic().await.unwrap_err();
     }
     sleep(secs(1)).await;

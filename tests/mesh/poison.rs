@@ -138,7 +138,8 @@ async fn calls_in_the_queue_of_a_service_that_cannot_restart_are_not_executed() 
 
 #[tokio::test(start_paused = true)]
 async fn a_custom_restart_policy_keeps_its_backoff_and_its_limit() {
-    let mesh = start(1, &CakeService::default(), |server| server.restart(RestartPolicy::default())).await;
+    let limited = |server: Server<_, _>| server.restart(RestartPolicy { intensity: 5, ..RestartPolicy::default() });
+    let mesh = start(1, &CakeService::default(), limited).await;
     let (client, began) = (mesh.client::<CakeClient>(0), Instant::now());
     for _ in 0..6 {
         assert_eq!(client.eat(0).await.unwrap_err().reason(), Reason::Panicked);
@@ -146,6 +147,17 @@ async fn a_custom_restart_policy_keeps_its_backoff_and_its_limit() {
     assert!(began.elapsed() >= millis(310));
     sleep(secs(30)).await;
     assert_eq!(client.eat(1).await.unwrap_err().reason(), Reason::NoEndpoint);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_default_restart_policy_is_that_of_a_service_without_one() {
+    let mesh = start(1, &CakeService::default(), |server| server.restart(RestartPolicy::default())).await;
+    let (client, began) = (mesh.client::<CakeClient>(0), Instant::now());
+    for _ in 0..20 {
+        assert_eq!(client.eat(0).await.unwrap_err().reason(), Reason::Panicked);
+    }
+    client.eat(1).await.unwrap();
+    assert!(began.elapsed() < secs(1), "a queued call ends the backoff: {:?}", began.elapsed());
 }
 
 size::also_in_full!(good_calls_are_served_while_a_bad_one_is_repeated);

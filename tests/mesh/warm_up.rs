@@ -130,7 +130,8 @@ async fn a_node_is_ready_once_its_services_are_warm() {
 
     let failing =
         CacheServer::new(|| CacheService).ready_when(|_| async { Err::<(), _>("no data".to_owned()) });
-    let broken = mesh.node("broken").serve(failing.restart(RestartPolicy::default())).start().await.unwrap();
+    let limited = RestartPolicy { intensity: 5, ..RestartPolicy::default() };
+    let broken = mesh.node("broken").serve(failing.restart(limited)).start().await.unwrap();
     assert_eq!(broken.ready().await.unwrap_err().detail(), "tests.Cache failed too often");
     TestMesh::shut_down([host, broken]).await;
 }

@@ -297,11 +297,11 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// Sets the restart policy: how often the service may restart after panics, and the backoff before each
     /// restart.
     ///
-    /// Without a policy, the service restarts indefinitely, with a backoff of 10 ms to 1 s. After a handler
+    /// By default, the service restarts indefinitely, with a backoff of 10 ms to 1 s. After a handler
     /// panics, a queued call cuts the backoff short, so that one bad request does not delay other requests.
     #[must_use]
-    pub const fn restart(mut self, policy: RestartPolicy) -> Self {
-        self.settings.restart = Some(policy);
+    pub fn restart(mut self, policy: RestartPolicy) -> Self {
+        self.settings.restart = (policy != RestartPolicy::default()).then_some(policy);
         self
     }
 

@@ -9,11 +9,11 @@ use tokio::time::Instant;
 /// A restart policy that allows up to `intensity` restarts within `period`. The backoff before a restart
 /// doubles from `backoff_min` to `backoff_max`, and resets once the child has run for `period`.
 ///
-/// A service has a restart limit only if its program [sets a policy](crate::Server::restart).
+/// The default is the policy of a service that [sets](crate::Server::restart) none. It has no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
     /// The number of restarts allowed within `period`. One more failure stops the child permanently. Default
-    /// 5.
+    /// `u32::MAX`, which is no limit.
     pub intensity: u32,
     /// The period for `intensity`. Default 10 s.
     pub period: Duration,
@@ -31,15 +31,7 @@ pub(crate) struct RestartHistory {
 }
 
 impl RestartPolicy {
-    /// The default policy of a service.
-    pub(crate) const UNLIMITED: Self = Self {
-        intensity: u32::MAX,
-        period: Duration::from_secs(10),
-        backoff_min: Duration::from_millis(10),
-        backoff_max: Duration::from_secs(1),
-    };
-
-    /// Returns a policy that restarts without a limit, for components that the node cannot do without.
+    /// Returns a policy without a limit, whose backoff of 50 ms to 5 s is longer than the default.
     #[must_use]
     pub const fn forever() -> Self {
         Self {
@@ -72,7 +64,12 @@ impl RestartPolicy {
 
 impl Default for RestartPolicy {
     fn default() -> Self {
-        Self { intensity: 5, ..Self::UNLIMITED }
+        Self {
+            intensity: u32::MAX,
+            period: Duration::from_secs(10),
+            backoff_min: Duration::from_millis(10),
+            backoff_max: Duration::from_secs(1),
+        }
     }
 }
 

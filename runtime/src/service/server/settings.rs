@@ -260,7 +260,7 @@ impl dyn AnyServer {
     }
 
     pub(crate) fn restart(&self) -> RestartPolicy {
-        self.settings().restart.unwrap_or(RestartPolicy::UNLIMITED)
+        self.settings().restart.unwrap_or_default()
     }
 
     /// Turns the service into a callback, which is not listed in the directory.
