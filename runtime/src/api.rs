@@ -51,6 +51,7 @@ pub mod server {
 
     pub use crate::{
         call::{notes::AnswerMetadataError, pattern::RuleError},
+        handle::served::{ServeError, Served},
         node::CallbackError,
         service::{
             ChangeSignal, FactoryResult, Job, Readiness, WarmUp,
@@ -108,7 +109,6 @@ pub mod raw {
             waiter::forwarded_calls,
         },
         client::{Affinity, ProxyReply, ProxyTerms, RawClient, RawMethod, RawRequest, StreamStatus},
-        handle::served::{ServeError, Served},
         service::{HeldPermit, RawCall, RawContract, RawServer, RawServerError, RawService, StreamTrailers},
         telemetry::CallSummary,
     };

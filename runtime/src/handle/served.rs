@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     description::ProtobufOrigin,
-    handle::node_ref::NodeRef,
+    handle::{Node, node_ref::NodeRef},
     node::NodeInner,
     service::{AnyServer, Endpoint, RawContract, RawService, Serve, Server, ServiceStartError},
 };
@@ -14,7 +14,7 @@ use crate::{
 /// Time in which callers learn that a service has left the directory.
 const ANNOUNCEMENT_TIME: Duration = Duration::from_millis(50);
 
-/// A handle to a service started by [`NodeRef::serve`]. The service runs until [`stop`](Self::stop) is
+/// A handle to a service started by [`Node::serve`]. The service runs until [`stop`](Self::stop) is
 /// called or its node stops.
 #[must_use = "without this value, the service runs until its node stops"]
 pub struct Served {
@@ -39,6 +39,19 @@ pub enum ServeError {
     /// A server setting is invalid, or its actor did not start.
     #[error("the service failed to start: {0}")]
     Start(String),
+}
+
+impl Node {
+    /// Starts a service on the running node, and announces it in the directory. A handler uses [`NodeRef::serve`].
+    ///
+    /// # Errors
+    /// [`ServeError`]. The service is not started.
+    ///
+    /// # Cancel safety
+    /// If cancelled, the service may keep running until the node stops.
+    pub async fn serve<C: Serve<S>, S: Send + 'static>(&self, server: Server<C, S>) -> Result<Served, ServeError> {
+        NodeRef::from(self).serve(server).await
+    }
 }
 
 impl NodeRef {

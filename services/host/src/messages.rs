@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use qmesh::{
     Backoff, ErrorCode as _, Failure, Metadata, NodeRef, Outcome, Reason,
     outside::DrainHold,
-    raw::ServeError,
+    server::ServeError,
     trace::{MessageOperation, MessageSpan, OperationType, TraceParent},
 };
 use qmesh_services::{

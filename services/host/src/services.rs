@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 use qmesh::{
     Codec, NodeRef, Server,
     diagnostics::Warning,
-    raw::{RawServer, Served},
+    raw::RawServer,
+    server::Served,
 };
 use qmesh_services::store::Configured;
 use tokio::{

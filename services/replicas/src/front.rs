@@ -10,7 +10,7 @@ mod presence;
 mod status;
 mod watching;
 
-use qmesh::{NodeRef, raw::ServeError};
+use qmesh::{NodeRef, server::ServeError};
 #[doc(hidden)]
 pub use qmesh_ingress::replicas::check_exact;
 

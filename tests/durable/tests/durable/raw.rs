@@ -8,7 +8,8 @@ use qmesh::{
     description::{Description, StateDescription},
     durable::{RawEntities, RawState},
     prelude::*,
-    raw::{RawAnswer, RawBody, RawCall, RawError, RawRequest, RawServer, Served},
+    raw::{RawAnswer, RawBody, RawCall, RawError, RawRequest, RawServer},
+    server::Served,
     testing::{MemoryStore, Mesh},
 };
 use qmesh_durable_tests::services::{

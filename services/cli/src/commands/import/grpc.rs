@@ -10,7 +10,8 @@ use qmesh::{
     Codec, Context, Failure, NodeBuilder, NodeRef, Outcome, Reason, Server,
     description::Description,
     files,
-    raw::{RawAnswer, RawCall, RawContract, RawError, RawServer, RawService, Served},
+    raw::{RawAnswer, RawCall, RawContract, RawError, RawServer, RawService},
+    server::Served,
 };
 use qmesh_gateway::import::{Import, ImportError, ImportedService, Target};
 use qmesh_terminal::{

@@ -5,7 +5,7 @@ use std::{future::poll_fn, path::Path};
 use bytes::Bytes;
 use h2::{RecvStream, server::SendResponse};
 use http::{HeaderMap, Request, Response};
-use qmesh::{NodeRef, raw::Served};
+use qmesh::{NodeRef, server::Served};
 use qmesh_gateway::import::Import;
 use tokio::net::{TcpListener, TcpStream};
 

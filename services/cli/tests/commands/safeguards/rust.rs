@@ -7,7 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use http::{Request, Response};
 use http_body::Frame;
 use http_body_util::{Either, StreamBody};
-use qmesh::{Context, NodeRef, Receiver, Server, raw::Served, testing::MemoryStore};
+use qmesh::{Context, NodeRef, Receiver, Server, server::Served, testing::MemoryStore};
 use qmesh_http::Body;
 use qmesh_workflows::{Flow, Stop};
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use qmesh::{
     Config, Node, NodeRef,
-    raw::Served,
+    server::Served,
     testing::{MemoryStore, Mesh},
 };
 use qmesh_host::Host;

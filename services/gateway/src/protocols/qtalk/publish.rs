@@ -27,7 +27,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use qmesh::{
     NodeRef,
     description::Description,
-    raw::{RawServer, RawServerError, ServeError, Served},
+    raw::{RawServer, RawServerError},
+    server::{ServeError, Served},
 };
 use qmesh_ingress::{Share, Shares};
 use qmesh_qtalk::Peer;

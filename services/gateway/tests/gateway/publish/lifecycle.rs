@@ -2,7 +2,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use qmesh::{NodeRef, Outcome, Reason, Rules, directory::NodeState, raw::ServeError};
+use qmesh::{NodeRef, Outcome, Reason, Rules, directory::NodeState, server::ServeError};
 use qmesh_gateway::{
     Callers, Gateway,
     qtalk::publish::{PeerMethod, PublishError, Publisher},
