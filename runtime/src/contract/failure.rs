@@ -150,8 +150,8 @@ impl PartialEq for MarkedCause {
 
 /// The error that a client receives from a method that returns `Result<T, E>`.
 ///
-/// It implements `std::error::Error` if `E` does. `String` does not, so with `anyhow`, convert a
-/// `CallError<String>` with `.map_err(anyhow::Error::msg)?`.
+/// It implements `std::error::Error` if `E` does, as [`Status`](crate::Status) does. `String` does not, and Rust allows no
+/// exception for it. With `anyhow`, convert a `CallError<String>` with `.map_err(anyhow::Error::msg)?`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
 pub enum CallError<E> {

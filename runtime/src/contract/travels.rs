@@ -7,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
     message = "`{Self}` cannot be sent between nodes: it lacks serde's `Serialize`, `Deserialize` or both",
     label = "a value of this type is sent between nodes",
     note = "derive both for a type of your own: `#[derive(serde::Serialize, serde::Deserialize)]`",
-    note = "for a type from another crate, try that crate's `serde` feature; an error type without these traits can be sent as a `String`"
+    note = "for a type from another crate, try that crate's `serde` feature; an error type without these traits can be sent as a `qmesh::Status`"
 )]
 pub trait Travels: Serialize + DeserializeOwned {}
 
