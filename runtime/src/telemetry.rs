@@ -18,6 +18,8 @@ mod export;
 mod exported;
 mod exporters;
 pub(crate) mod history;
+#[cfg(any(feature = "testing", feature = "tracing-layer"))]
+pub(crate) mod log_source;
 mod logged;
 #[cfg(feature = "tracing-layer")]
 pub(crate) mod logs;

@@ -161,3 +161,12 @@ size::also_in_full!(
     a_mesh_heals_after_a_crash_and_a_ten_minute_partition,
     nodes_that_start_together_keep_the_same_sessions
 );
+
+#[test]
+fn the_log_has_the_lines_of_the_program_but_not_those_of_libraries() {
+    let ((), log) = simulate(async {
+        tracing::debug!(target: "shop", items = 2, "an order is placed");
+        tracing::info!(target: "hyper::client", "a connection is reused");
+    });
+    assert_eq!(Vec::from_iter(log.entries().into_iter().map(|it| it.what)), ["shop: an order is placed items=2"]);
+}

@@ -35,7 +35,10 @@ use crate::{
         terminal,
         wrap::WrappedLog,
     },
-    telemetry::logs::{LIBRARIES, TracingLayer, WORKER_TARGET},
+    telemetry::{
+        log_source::{LIBRARIES, WORKER_TARGET},
+        logs::TracingLayer,
+    },
 };
 
 /// The log levels, from least to most verbose.

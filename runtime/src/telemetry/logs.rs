@@ -13,11 +13,8 @@ mod layer;
 mod node_log;
 mod program_span;
 mod record;
-mod source;
 mod store;
 
 pub(crate) use entered::ExitGuard;
 pub use layer::TracingLayer;
 pub(crate) use node_log::NodeLog;
-#[cfg(feature = "run")]
-pub(crate) use source::{LIBRARIES, WORKER_TARGET};

@@ -15,12 +15,14 @@ use tracing::{
     span,
 };
 
+use crate::telemetry::log_source::{is_of_program, is_of_qmesh};
+
 /// The maximum number of entries. New entries replace the oldest ones. Replaced entries still count in the
 /// fingerprint.
 const ENTRIES_MAX: usize = 200_000;
 
-/// The events of a simulation: the actions on its mesh, and its nodes' log lines (`tracing` events of
-/// `qmesh`, from `DEBUG` up). Cheap to clone; clones share the same log.
+/// The events of a simulation: the actions on its mesh, and the log lines of its nodes and of your own code (`tracing`
+/// events from `DEBUG` up). Your own lines are also printed, as the output of the test. Cheap to clone; clones share the same log.
 #[derive(Clone, Debug, Default)]
 pub struct Log(Arc<Mutex<Inner>>);
 
@@ -57,7 +59,12 @@ impl Log {
 
     /// Adds an event at the current time.
     pub fn note(&self, what: impl Into<String>) {
-        let (now, what) = (Instant::now(), what.into());
+        self.add(what.into());
+    }
+
+    /// Adds an event, and returns its virtual time.
+    fn add(&self, what: String) -> Duration {
+        let now = Instant::now();
         let mut inner = self.0.lock();
         let start = *inner.start.get_or_insert(now);
         let at = now.saturating_duration_since(start);
@@ -68,6 +75,7 @@ impl Log {
             inner.entries.pop_front();
         }
         inner.entries.push_back(LogEntry { at, what });
+        at
     }
 
     /// Returns the most recent events, up to 200,000.
@@ -93,7 +101,8 @@ impl fmt::Display for LogEntry {
 
 impl Subscriber for Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.is_event() && *metadata.level() <= Level::DEBUG && metadata.target().starts_with("qmesh")
+        let target = metadata.target();
+        metadata.is_event() && *metadata.level() <= Level::DEBUG && (is_of_qmesh(target) || is_of_program(target))
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
@@ -107,7 +116,11 @@ impl Subscriber for Log {
     fn event(&self, event: &Event<'_>) {
         let mut line = Line(format!("{}:", event.metadata().target()));
         event.record(&mut line);
-        self.note(line.0);
+        if is_of_program(event.metadata().target()) {
+            eprintln!("{}", LogEntry { at: self.add(line.0.clone()), what: line.0 });
+        } else {
+            self.note(line.0);
+        }
     }
 
     fn enter(&self, _: &span::Id) {}

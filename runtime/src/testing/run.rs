@@ -8,7 +8,7 @@ use crate::testing::Log;
 const TAIL_LINES: usize = 40;
 
 /// Runs `work` in virtual time, on a new current-thread runtime. The clock stands still while any task can
-/// run, and jumps to the next timer when none can. Returns the output of `work` and the nodes' log.
+/// run, and jumps to the next timer when none can. Returns the output of `work` and the [`Log`]. The log lines of your own code are also printed.
 ///
 /// A simulation can only be replayed if all random numbers come from its seed. In your own code, derive
 /// random numbers from the seed, write `tokio::select!` with `biased;`, and do not iterate over a `HashMap`

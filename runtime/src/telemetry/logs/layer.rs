@@ -31,7 +31,6 @@ use super::{
     node_log::{NodeLog, ProcessLog},
     program_span::{Exporter, ProgramSpan},
     record::{Origin, Record},
-    source,
     store::LogStore,
 };
 use crate::{
@@ -162,7 +161,7 @@ impl TracingLayer {
         let parent = parent.map(SpanParent::of);
         let position = parent.as_ref().and_then(SpanParent::position);
         if let (Some(node), Some(position)) = (&node, position)
-            && source::is_of_program(&target)
+            && log_source::is_of_program(&target)
         {
             #[cfg(feature = "opentelemetry")]
             if let Some(parent) = parent.as_ref().filter(|_| !self.has_other_exporter.load(Relaxed)) {
@@ -281,7 +280,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for TracingLayer {
             return;
         }
         let is_untraced = attributes.is_contextual() && inherited::traced() != Traced::Context;
-        if is_untraced || attributes.is_root() || !source::is_of_program(metadata.target()) {
+        if is_untraced || attributes.is_root() || !log_source::is_of_program(metadata.target()) {
             return;
         }
         let parent = match attributes.parent() {
@@ -339,7 +338,7 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for TracingLayer {
         event.record(&mut fields);
         // Other views fold the regular start of an internal service too.
         if *metadata.level() == tracing::Level::INFO
-            && source::is_of_qmesh(metadata.target())
+            && log_source::is_of_qmesh(metadata.target())
             && fields.others.iter().any(|field| field.key.as_str() == "internal")
         {
             return;

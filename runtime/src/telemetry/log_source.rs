@@ -48,12 +48,12 @@ const OWN_CRATES: [&str; 13] = [
 ];
 
 /// Whether a target belongs to qmesh.
-pub(super) fn is_of_qmesh(target: &str) -> bool {
+pub(crate) fn is_of_qmesh(target: &str) -> bool {
     let suffix = target.strip_prefix("qmesh").and_then(|rest| rest.split(':').next());
     suffix.is_some_and(|suffix| OWN_CRATES.contains(&suffix))
 }
 
 /// Whether a target belongs to the program.
-pub(super) fn is_of_program(target: &str) -> bool {
+pub(crate) fn is_of_program(target: &str) -> bool {
     !is_of_qmesh(target) && !LIBRARIES.iter().any(|library| target.starts_with(library))
 }
