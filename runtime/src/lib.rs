@@ -182,7 +182,7 @@ pub use qmesh_transport::{Address, Authority, Backoff, Identity, MemoryNetwork, 
 #[cfg(feature = "opentelemetry")]
 pub use crate::api::metrics;
 #[cfg(feature = "run")]
-pub use crate::run::{Program, ProgramError, ProgramResult, run, run_with};
+pub use crate::run::{Program, ProgramError, ProgramResult, run, run_with, run_with_flags};
 #[cfg(feature = "node")]
 pub use crate::{
     api::{calls, codecs, diagnostics, directory, identity, net, outside, raw, server, trace},
@@ -220,7 +220,7 @@ pub mod __cli {
     pub use crate::run::https_proxy;
     pub use crate::run::{
         Exporting, Probes, args, console, health, hosting, identity, local_time, logs, parse, reload, rules,
-        run_with_flags, settings, show, signals, terminal, with_causes, wrap,
+        settings, show, signals, terminal, with_causes, wrap,
     };
     pub use crate::service::has_placeholder_types;
     pub use crate::time::own_delay;

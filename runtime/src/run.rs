@@ -119,7 +119,29 @@ pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
     launch(|command| command, work)
 }
 
-/// Like [`run_with`], for a program that adds its own flags `F` to the node's.
+/// Like [`run_with`], for a program that adds its own flags `F` to the node's:
+///
+/// ```no_run
+/// use qmesh::clap;
+///
+/// #[derive(clap::Args)]
+/// struct Flags {
+///     /// Sell nothing.
+///     #[arg(long)]
+///     dry_run: bool,
+/// }
+///
+/// fn main() -> std::process::ExitCode {
+///     qmesh::run_with_flags(async |program, flags: Flags| {
+///         let node = program.start(|node| node).await?;
+///         println!("{} has started; dry run: {}", node.name(), flags.dry_run);
+///         Ok(())
+///     })
+/// }
+/// ```
+///
+/// `--help` lists them. They are not read from the settings file: for that, use [`Program::settings`]. The program
+/// exits with an error if a flag or its field has the name of one of the node's.
 pub fn run_with_flags<F: clap::Args>(work: impl AsyncFnOnce(Program, F) -> ProgramResult) -> ExitCode {
     launch(F::augment_args, async move |program| {
         let flags = F::from_arg_matches(program.matches())?;

@@ -1,10 +1,10 @@
 //! The flags of a program that runs a node. Each can also be set in the environment or the settings file (see
 //! `settings`).
 
-use std::{env, path::PathBuf};
+use std::{collections::BTreeSet, env, path::PathBuf};
 
 use clap::{
-    ArgAction, Args, Command, CommandFactory as _, Parser, Subcommand, ValueEnum, builder::Resettable,
+    Arg, ArgAction, Args, Command, CommandFactory as _, Parser, Subcommand, ValueEnum, builder::Resettable,
 };
 
 use crate::run::{
@@ -13,6 +13,7 @@ use crate::run::{
     identity::IdentityArgs,
     logs::{self, LogFormat},
     parse::{names::Name, paths, switches},
+    problem::ProgramError,
 };
 
 /// The settings of a node.
@@ -101,12 +102,32 @@ pub(super) enum Format {
 
 impl ProgramArgs {
     /// Builds the command definition. Settings may also follow `config show`.
-    pub(super) fn definition(add_flags: fn(Command) -> Command) -> Command {
+    ///
+    /// # Errors
+    /// The program's flags clash with the node's.
+    pub(super) fn definition(add_flags: fn(Command) -> Command) -> Result<Command, ProgramError> {
         let command = Self::command();
         // Adding flags overwrites the description with their type's doc comment, so save it first.
         let about = command.get_about().cloned().unwrap_or_default();
-        lenient(add_flags(command).about(about).long_about(None).mut_args(|arg| arg.global(true)))
+        let command = add_flags(command).about(about).long_about(None).subcommand_negates_reqs(true);
+        check_unique(&command)?;
+        // clap allows no required argument to be global.
+        let is_setting = |arg: &Arg| !arg.is_required_set() && !arg.is_positional();
+        Ok(lenient(command.mut_args(|arg| if is_setting(&arg) { arg.global(true) } else { arg })))
     }
+}
+
+/// Refuses two arguments with the same field or flag. clap notices them only in a debug build.
+fn check_unique(command: &Command) -> Result<(), ProgramError> {
+    let (mut fields, mut flags) = (BTreeSet::new(), BTreeSet::new());
+    for arg in command.get_arguments() {
+        let taken_flag = arg.get_long().filter(|flag| !flags.insert(*flag));
+        if let Some(name) = taken_flag.or_else(|| Some(arg.get_id().as_str()).filter(|it| !fields.insert(*it))) {
+            let what = format!("the program's flag `{name}` has the name of one of the node's");
+            return Err(ProgramError::failed(what).hint("rename the flag and its field"));
+        }
+    }
+    Ok(())
 }
 
 /// Ignores empty environment variables, and treats negative numbers as values, so that the error names the

@@ -24,7 +24,8 @@ pub(super) struct ParsedArgs {
 /// Returns the exit code after printing an error or the requested output.
 pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<ParsedArgs, ExitCode> {
     let argv = env::args_os().map(paths::trimmed).collect();
-    let read = Settings::read(ProgramArgs::definition(add_flags), argv).map_err(report_parse_error)?;
+    let definition = ProgramArgs::definition(add_flags).map_err(|error| problem::report(&error))?;
+    let read = Settings::read(definition, argv).map_err(report_parse_error)?;
     let args =
         ProgramArgs::from_arg_matches(&read.matches).map_err(|error| report_parse_error(error.into()))?;
     let settings = read.settings.expect("each program has settings");

@@ -2,7 +2,7 @@
 
 use std::{future::pending, process::ExitCode, sync::Arc};
 
-use qmesh::{__cli::run_with_flags, NodeBuilder, Program, ProgramResult};
+use qmesh::{NodeBuilder, Program, ProgramResult, run_with_flags};
 
 use crate::{args::GatewayArgs, port::PortAddress};
 

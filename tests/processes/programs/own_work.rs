@@ -61,3 +61,25 @@ async fn work_that_ignores_shutdown_does_not_delay_it() {
     assert_eq!(gateway.exited().await.code, 0);
     assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
 }
+
+#[tokio::test]
+async fn a_program_has_flags_of_its_own_beside_the_settings() {
+    let host = Host::new("name = \"desk\"\n");
+    let output = host.run("flags", &["--greeting", "hello", "ada"], &[]).await;
+    assert!(output.code == 0 && output.stdout.contains("hello ada from desk"), "{output:?}");
+    let output = host.run("flags", &["--help"], &[]).await;
+    assert!(output.stdout.contains("The word before the name"), "{output:?}");
+    let output = host.run("flags", &[], &[]).await;
+    assert!(output.code == 2 && output.stderr.contains("--greeting <GREETING>"), "{output:?}");
+    let output = host.run("flags", &["config", "show"], &[]).await;
+    assert!(output.code == 0 && output.stdout.contains("desk"), "{output:?}");
+}
+
+#[tokio::test]
+async fn an_unknown_or_clashing_flag_is_explained() {
+    let host = Host::new("");
+    let output = host.run(WORKER, &["--listn", "127.0.0.1:0"], &[]).await;
+    assert!(output.code == 2 && output.stderr.contains("a similar argument exists: '--listen'"), "{output:?}");
+    let output = host.run("clashing", &[], &[]).await;
+    assert!(output.code == 1 && output.stderr.contains("flag `zone` has the name of one of the node's"), "{output:?}");
+}

@@ -4,6 +4,7 @@
 #[cfg(unix)]
 mod child;
 mod endpoint;
+mod flags;
 mod gateway;
 
 use std::{env, process::ExitCode};
@@ -16,6 +17,8 @@ fn main() -> Result<ExitCode> {
         #[cfg(unix)]
         Ok("child") => child::main().map(|()| ExitCode::SUCCESS),
         Ok("endpoint") => endpoint::main().map(|()| ExitCode::SUCCESS),
+        Ok("flags") => Ok(flags::main()),
+        Ok("clashing") => Ok(flags::clashing()),
         Ok("gateway") => Ok(gateway::main()),
         Ok("worker") => Ok(worker()),
         #[cfg(unix)]
@@ -24,7 +27,7 @@ fn main() -> Result<ExitCode> {
             rustix::process::setsid()?;
             Ok(worker())
         }
-        _ => bail!("set {ROLE} to child, endpoint, gateway, worker or detached"),
+        _ => bail!("set {ROLE} to child, endpoint, flags, clashing, gateway, worker or detached"),
     }
 }
 
