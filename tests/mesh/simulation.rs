@@ -170,3 +170,12 @@ fn the_log_has_the_lines_of_the_program_but_not_those_of_libraries() {
     });
     assert_eq!(Vec::from_iter(log.entries().into_iter().map(|it| it.what)), ["shop: an order is placed items=2"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_second_furnish_adds_to_the_first() {
+    let mesh = mesh(1).furnish(|_, node| node.serve(work::server().named("tests.Second"))).build().await;
+    for service in ["tests.Work", "tests.Second"] {
+        mesh.node(0).client_named::<work::WorkClient>(service).whoami().fail_fast().await.unwrap();
+    }
+    mesh.shutdown().await;
+}

@@ -27,7 +27,7 @@ pub struct MeshBuilder {
     seed: u64,
     config: Config,
     link: Link,
-    listen: Option<Listen>,
+    listen: Vec<Listen>,
     ledger: Ledger,
     /// The callback that configures each node's builder.
     furnish: Configure,
@@ -41,7 +41,7 @@ impl MeshBuilder {
             seed: 0,
             config: Config::local(),
             link: Link::default(),
-            listen: None,
+            listen: Vec::new(),
             ledger: Ledger::default(),
             furnish: Arc::new(|_, node| node),
         }
@@ -80,9 +80,9 @@ impl MeshBuilder {
 
     /// Connects the nodes over real sockets on this host instead of in memory: `.listen(|_|
     /// "tcp://127.0.0.1:0".parse().unwrap())`. This requires real time, and links cannot be partitioned or
-    /// slowed down.
+    /// slowed down. Each call adds an address.
     pub fn listen(mut self, listen: impl Fn(&Site) -> Address + Send + Sync + 'static) -> Self {
-        self.listen = Some(Arc::new(listen));
+        self.listen.push(Arc::new(listen));
         self
     }
 
@@ -94,13 +94,14 @@ impl MeshBuilder {
     }
 
     /// Configures each node on every start and restart, typically to add services: `.furnish(|site, node|
-    /// node.serve(BookServer::new(Guests::default)))`.
+    /// node.serve(BookServer::new(Guests::default)))`. Several functions run in order.
     #[doc(alias = "configure")]
     pub fn furnish(
         mut self,
         furnish: impl Fn(&Site, NodeBuilder) -> NodeBuilder + Send + Sync + 'static,
     ) -> Self {
-        self.furnish = Arc::new(furnish);
+        let earlier = self.furnish;
+        self.furnish = Arc::new(move |site, node| furnish(site, earlier(site, node)));
         self
     }
 
@@ -116,7 +117,7 @@ impl MeshBuilder {
         let log = Log::current();
         log.note(format!("mesh of {} nodes, seed {}", self.nodes, self.seed));
         self.ledger.attach_log(&log);
-        if self.listen.is_some() {
+        if !self.listen.is_empty() {
             self.ledger.allow_slack(REAL_TIME_SLACK);
         }
         let network = MemoryNetwork::new(self.seed);

@@ -51,7 +51,7 @@ pub struct Mesh {
     pub(super) authority: Authority,
     pub(super) identity: Identity,
     pub(super) config: Config,
-    pub(super) listen: Option<Listen>,
+    pub(super) listen: Vec<Listen>,
     /// The callback that configures each node's builder.
     pub(super) furnish: Configure,
 }
@@ -271,13 +271,13 @@ impl Mesh {
         let (site, restarts) = (slot.site.clone(), slot.incarnations.len() as u64);
         let mut builder = Node::builder(site.name()).identity(self.identity.clone());
         builder = builder.config(self.config.clone()).store_peers(slot.peers.clone());
-        let seeds: Vec<_> = match &self.listen {
-            None => {
+        let seeds: Vec<_> = match self.listen.as_slice() {
+            [] => {
                 builder = builder.memory(&self.network);
                 slots.iter().take(self.seed_nodes).map(|other| Address::memory(other.site.name())).collect()
             }
-            Some(listen) => {
-                builder = builder.listen(listen(&site));
+            listen => {
+                builder = listen.iter().map(|address| address(&site)).fold(builder, NodeBuilder::listen);
                 let running = slots.iter().filter_map(|other| other.node.as_ref()).take(self.seed_nodes);
                 running.flat_map(Node::addresses).collect()
             }

@@ -51,7 +51,7 @@ use crate::{
 pub struct NatsListener {
     callers: Callers,
     certificate: Option<PortCertificate>,
-    rules: Option<Rules>,
+    rules: Vec<Rules>,
 }
 
 /// The state shared by a port's connections.
@@ -73,7 +73,7 @@ impl NatsListener {
     /// Creates a listener that admits these callers. A client sends its token as `auth_token` or as its
     /// password.
     pub const fn new(callers: Callers) -> Self {
-        Self { callers, certificate: None, rules: None }
+        Self { callers, certificate: None, rules: Vec::new() }
     }
 
     /// Allows only the requests to services that these rules allow, as the gateway's `authorize_by` does. The
@@ -82,7 +82,7 @@ impl NatsListener {
     /// **If neither the listener nor its node has rules, an admitted client may call every service that has no
     /// policy.** [`listen`](Self::listen) logs a warning in that case.
     pub fn authorize_by(mut self, rules: Rules) -> Self {
-        self.rules = Some(rules);
+        self.rules.push(rules);
         self
     }
 
@@ -111,7 +111,7 @@ impl NatsListener {
         topics.wait_until_started().await;
         let (listener, node) = (TcpListener::bind(address).await?, node.into());
         let address = listener.local_addr()?;
-        if self.rules.is_none() && !node.has_rules() {
+        if self.rules.is_empty() && !node.has_rules() {
             tracing::warn!(
                 target: "qmesh::nats",
                 %address,
@@ -139,11 +139,11 @@ impl Shared {
         let allows = |rules: &Rules| rules.decide(caller, service, method) == Decision::Allow;
         // Spell the call as a rule does, so that an operator can copy it.
         let call = || format!("{service}/{}", method.to_snake_case());
-        if !self.settings.rules.as_ref().is_none_or(allows) {
+        if !self.settings.rules.iter().all(allows) {
             return Err(format!("no rule of the NATS listener lets {caller} call {}", call()));
         }
         if replicas::is_restricted(service, &method.to_snake_case())
-            && !self.settings.rules.as_ref().is_some_and(|rules| rules.names_call(caller, service, method))
+            && !self.settings.rules.iter().any(|rules| rules.names_call(caller, service, method))
             && !self.node.has_rule_naming(caller, service, method)
         {
             return Err(format!("no rule lets {caller} call {}{}", call(), replicas::RESTRICTED_HINT));

@@ -67,9 +67,9 @@ impl Gateway {
         }
     }
 
-    /// Sets the authorization rules for this port, replacing any earlier rules.
+    /// Adds authorization rules for this port. Each set of rules must allow a call, as on a node.
     pub fn authorize_by(mut self, rules: Rules) -> Self {
-        self.access.rules = Some(rules);
+        self.access.rules.push(rules);
         self
     }
 

@@ -94,3 +94,11 @@ async def test_a_map_is_written_read_and_watched() -> None:
     await changes.aclose()
     with pytest.raises(TypeError, match="no bytes"):
         await qmesh.Map("raw").set("a", b"")
+
+
+def test_a_function_has_one_source() -> None:
+    with pytest.raises(qmesh.DefinitionError, match="already consumes 'orders'"):
+
+        @qmesh.topic("news")
+        @qmesh.mailbox("orders")
+        async def handle(message: object) -> None: ...

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use qmesh::{
     Context, Describe, DynamicClient, NodeRef, Reason, Server, diagnostics::Warning, identity::Role,
@@ -84,7 +84,9 @@ pub(crate) trait Rights {
     async fn decide(&self, cx: &Context, request: AccessRequest) -> Option<Right>;
 }
 
-pub(crate) struct Decider {
+pub(crate) struct Deciders(Vec<Decider>);
+
+struct Decider {
     authorizer: Authorizer,
     /// Keeps the channels to the application's service.
     client: OnceLock<DynamicClient>,
@@ -110,8 +112,9 @@ struct Question {
     claims: Option<Arc<str>>,
 }
 
-pub(crate) fn server(authorizer: Authorizer) -> Server<RightsContract, Decider> {
-    RightsServer::new(move || Decider { authorizer: authorizer.clone(), client: OnceLock::new() })
+pub(crate) fn server(authorizers: Vec<Authorizer>) -> Server<RightsContract, Deciders> {
+    let decider = |authorizer| Decider { authorizer, client: OnceLock::new() };
+    RightsServer::new(move || Deciders(authorizers.iter().cloned().map(decider).collect()))
 }
 
 /// Returns the right that the application gives the origin, if that is a client and the mesh has an authorizer.
@@ -163,14 +166,22 @@ fn read_claims(node: &NodeRef, json: &str) -> Result<Map<String, Value>, Error> 
     Ok(claims)
 }
 
-// === impl Decider ===
+// === impl Deciders, Decider ===
 
-impl Rights for Decider {
+impl Rights for Deciders {
     async fn decide(&self, cx: &Context, request: AccessRequest) -> Option<Right> {
         // A client must not learn the rights of others.
         if cx.caller().role() != Role::Node || cx.on_behalf_of().is_some() {
             return Some(Right::None);
         }
+        let rights = join_all(self.0.iter().map(|decider| decider.decide(cx, request.clone()))).await;
+        // A failed decision is lower than any right.
+        rights.into_iter().min().flatten()
+    }
+}
+
+impl Decider {
+    async fn decide(&self, cx: &Context, request: AccessRequest) -> Option<Right> {
         let node = cx.node_ref();
         let right = timeout(DECISION_TIMEOUT, self.ask_application(&node, request)).await;
         let right = right.unwrap_or_else(|_late| Err(format!("no answer within {DECISION_TIMEOUT:?}")));
@@ -181,9 +192,7 @@ impl Rights for Decider {
         };
         right.map_err(report).ok()
     }
-}
 
-impl Decider {
     async fn ask_application(&self, node: &NodeRef, request: AccessRequest) -> Result<Right, String> {
         let service = match &self.authorizer {
             Authorizer::Code(decide) => return decide(request).await,

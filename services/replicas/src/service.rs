@@ -32,7 +32,7 @@ pub const OWNED_BYTES_MAX: usize = 1 << 30;
 pub struct ReplicaService<S> {
     store: S,
     settings: Settings,
-    authorizer: Option<Authorizer>,
+    authorizers: Vec<Authorizer>,
     /// Whether `access` was called.
     has_rights: bool,
 }
@@ -49,7 +49,7 @@ impl<S: Store + Clone> ReplicaService<S> {
                     .try_into()
                     .unwrap_or(OWNED_BYTES_MAX),
             },
-            authorizer: None,
+            authorizers: Vec::new(),
             has_rights: false,
         }
     }
@@ -57,15 +57,17 @@ impl<S: Store + Clone> ReplicaService<S> {
     /// Sets the rights by caller and name (default: all may write). A caller is `node/NAME` or `client/NAME`. A
     /// client has at most the right of the gateway or other node that it uses.
     ///
-    /// `right` runs for each call, so it must be quick. Open streams follow a change within ten seconds.
+    /// `right` runs for each call, so it must be quick. Open streams follow a change within ten seconds. Of several
+    /// functions, the lowest right applies.
     pub fn access(mut self, right: impl Fn(&str, &str) -> Right + Send + Sync + 'static) -> Self {
-        self.settings.access.right = Arc::new(right);
+        let earlier = self.settings.access.right;
+        self.settings.access.right = Arc::new(move |caller, name| earlier(caller, name).min(right(caller, name)));
         self.has_rights = true;
         self
     }
 
     /// Decides the rights of clients asynchronously, for example from a database or from their tokens' claims. A
-    /// client has the lower of this right and that of [`access`](Self::access), which alone applies to nodes.
+    /// client has the lowest of the rights from all authorizers and from [`access`](Self::access), which alone applies to nodes.
     ///
     /// A decision is cached for up to three seconds, and open streams follow a change within 15. If `decide` fails
     /// or takes three seconds, the client gets [`Unavailable`](crate::Error::Unavailable) without the cause, which
@@ -83,17 +85,17 @@ impl<S: Store + Clone> ReplicaService<S> {
     where
         F: Future<Output = Result<Right, Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
     {
-        self.authorizer = Some(Authorizer::Code(Arc::new(move |request| {
+        self.authorizers.push(Authorizer::Code(Arc::new(move |request| {
             Box::pin(decide(request).map_err(|why| why.to_string()))
         })));
         self
     }
 
-    /// Like [`authorize`](Self::authorize), which it replaces, but asks a service of the mesh. Its method `check`
+    /// Like [`authorize`](Self::authorize), but asks a service of the mesh. Its method `check`
     /// has the parameter `request`, with the fields of [`AccessRequest`]. The response has the field `right`, with
     /// `"none"`, `"read"` or `"write"`.
     pub fn authorizer(mut self, service: impl Into<String>) -> Self {
-        self.authorizer = Some(Authorizer::Service(service.into()));
+        self.authorizers.push(Authorizer::Service(service.into()));
         self
     }
 
@@ -107,23 +109,23 @@ impl<S: Store + Clone> ReplicaService<S> {
 
     /// Adds the services to a node.
     pub fn serve(self, node: NodeBuilder) -> NodeBuilder {
-        let Self { store, settings, authorizer, has_rights } = self;
-        ReplicaService { store: SharedStore::new(store), settings, authorizer, has_rights }.add_to(node)
+        let Self { store, settings, authorizers, has_rights } = self;
+        ReplicaService { store: SharedStore::new(store), settings, authorizers, has_rights }.add_to(node)
     }
 }
 
 impl ReplicaService<SharedStore> {
     fn add_to(self, node: NodeBuilder) -> NodeBuilder {
-        let Self { store, mut settings, authorizer, has_rights } = self;
-        settings.access.needs_grant = authorizer.is_some();
+        let Self { store, mut settings, authorizers, has_rights } = self;
+        settings.access.needs_grant = !authorizers.is_empty();
         // The console has no certificate, and the stored rows would show it the names that it may not read.
-        let is_restricted = has_rights || authorizer.is_some();
+        let is_restricted = has_rights || !authorizers.is_empty();
         let guard_rows = move |caller: &Caller, service: &str, _: &str| {
             let is_denied =
                 is_restricted && service.starts_with(STATE_PREFIX) && caller.to_string() == "client/console";
             if is_denied { Decision::Deny } else { Decision::Allow }
         };
-        let node = authorizer.map(authorizer::server).into_iter().fold(node, NodeBuilder::serve);
+        let node = if authorizers.is_empty() { node } else { node.serve(authorizer::server(authorizers)) };
         let mut sources = Sources::default();
         #[cfg(feature = "documents")]
         let (node, documents) = {

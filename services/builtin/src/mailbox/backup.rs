@@ -104,10 +104,15 @@ impl<T> Backups<T> {
         Self { retry_deadline, ..self }
     }
 
-    /// Calls a function after each page of messages.
+    /// Adds a function that is called after each page of messages.
     #[must_use]
-    pub fn on_progress(self, report: impl FnMut(Progress) + Send + Sync + 'static) -> Self {
-        Self { on_progress: Box::new(report), ..self }
+    pub fn on_progress(self, mut report: impl FnMut(Progress) + Send + Sync + 'static) -> Self {
+        let mut earlier = self.on_progress;
+        let on_progress = Box::new(move |progress| {
+            earlier(progress);
+            report(progress);
+        });
+        Self { on_progress, ..self }
     }
 }
 

@@ -27,8 +27,8 @@ pub(crate) const CERTIFIED_AGE_MAX: Duration = Duration::from_hours(1);
 /// The access rules that are configured on the gateway. The gateway's node has separate rules.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Access {
-    /// Rules for calls. If `None`, only the node's rules apply.
-    pub(crate) rules: Option<Rules>,
+    /// Sets of rules, all of which must allow a call. Without any, only the node's rules apply.
+    pub(crate) rules: Vec<Rules>,
     /// Rules for publishing services. They match on the service name only.
     pub(crate) publishing: Rules,
     /// Whether loopback callers without credentials are admitted, and need no gateway rule.

@@ -151,23 +151,23 @@ impl Shared {
 
     /// Whether the gateway's own rules allow the call. The node's rules apply next.
     fn has_rule(&self, caller: &Caller, service: &str, method: &str) -> bool {
-        match &self.access.rules {
+        match self.access.rules.as_slice() {
             _ if self.access.trusts_loopback && is_anonymous(caller) => true,
             _ if replicas::is_restricted(service, method)
                 && !self.has_rule_naming(caller, service, method) =>
             {
                 false
             }
-            Some(rules) => rules.decide(caller, service, method) == Decision::Allow,
             // Require the node to have rules. A node without rules allows every call, a default that is meant
             // only for members of the mesh.
-            None => self.node.has_rules(),
+            [] => self.node.has_rules(),
+            sets => sets.iter().all(|rules| rules.decide(caller, service, method) == Decision::Allow),
         }
     }
 
     /// Whether a rule of the gateway or of its node names the method without a wildcard.
     pub(crate) fn has_rule_naming(&self, caller: &Caller, service: &str, method: &str) -> bool {
-        self.access.rules.as_ref().is_some_and(|rules| rules.names_call(caller, service, method))
+        self.access.rules.iter().any(|rules| rules.names_call(caller, service, method))
             || self.node.has_rule_naming(caller, service, method)
     }
 

@@ -79,6 +79,13 @@ async fn a_call_must_pass_the_gateway_node_and_service_rules() {
 }
 
 #[tokio::test]
+async fn a_call_must_pass_each_set_of_the_gateways_rules() {
+    let gateway = Gateway::new(callers()).authorize_by(allow("*", &["*/total", "*/item"]));
+    let mesh = Fixture::start(gateway.authorize_by(allow("*", &["*/total", "*/whoami"])), with_cart).await;
+    assert_eq!(paths(&mesh, &BILLING).await, ["/shop.Cart/Total"]);
+}
+
+#[tokio::test]
 async fn a_rejection_does_not_reveal_whether_a_hidden_service_or_method_exists() {
     let gateway = Gateway::new(callers()).authorize_by(allow("client/billing", &["*/total", "*/new_total"]));
     let mesh = Fixture::start(gateway, with_cart).await;

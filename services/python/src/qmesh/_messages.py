@@ -99,6 +99,8 @@ def _marking(consumer: Consumer) -> Callable[[F], F]:
     def decorate(function: Any) -> Any:
         if not inspect.iscoroutinefunction(function):
             raise DefinitionError(f"{function.__qualname__} must be `async def`. Run blocking code with asyncio.to_thread")
+        if hasattr(function, "__qmesh_consumer__"):
+            raise DefinitionError(f"{function.__qualname__} already consumes {function.__qmesh_consumer__.source!r}; give {consumer.source!r} its own function")
         function.__dict__["__qmesh_consumer__"] = consumer
         return function
 

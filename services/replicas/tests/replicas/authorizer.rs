@@ -131,3 +131,20 @@ fn a_client_cannot_bypass_the_authorizer_by_calling_the_owner() {
         }
     });
 }
+
+#[test]
+fn every_function_for_rights_applies() {
+    let unless = |caller: &str, denied: &str| if caller == denied { Right::Read } else { Right::Write };
+    simulate(async {
+        let mut service = ReplicaService::new(MemoryStore::new());
+        for (by_access, by_authorizer) in [("client/a", "client/b"), ("client/c", "client/d")] {
+            service = service.access(move |caller, _| unless(caller, by_access));
+            service = service.authorize(move |request| async move { Ok(unless(&request.caller, by_authorizer)) });
+        }
+        let mesh = mesh(1, 1, 1, service).await;
+        for client in ["a", "b", "c", "d"] {
+            assert_eq!(add(&mesh, client).await, Err(Code::PermissionDenied), "{client}");
+        }
+        assert_eq!(add(&mesh, "e").await, Ok(()));
+    });
+}
