@@ -70,4 +70,5 @@ pub use self::{
 pub use self::{
     compression::{Compressor, Decompressor},
     neighbours::{FULL_MESH_MAX, SESSION_IDLE_TIMEOUT},
+    seeds::read_address_file,
 };

@@ -19,6 +19,8 @@ use qmesh_transport::Address;
 #[cfg(feature = "mdns")]
 pub use self::mdns::Mdns;
 
+pub use self::files::read_address_file;
+
 /// A source of node addresses.
 #[derive(Clone, Debug)]
 #[non_exhaustive]

@@ -214,6 +214,7 @@ pub mod prelude {
 #[cfg(feature = "run")]
 #[doc(hidden)]
 pub mod __cli {
+    pub use qmesh_discovery::read_address_file;
     pub use qmesh_transport::{CERTIFICATE_LIFETIME, RETURN_LIFETIME};
 
     #[cfg(feature = "websocket")]

@@ -81,9 +81,11 @@ fn owner_of(_file: &fs::Metadata) -> Option<u32> {
     None
 }
 
-/// Reads the addresses in one file. A file that is missing or belongs to another user has none, while one that is too
-/// large or not text is an error.
-fn read_address_file(path: &Path) -> io::Result<Vec<Address>> {
+/// Reads the addresses in one file. A file that is missing or belongs to another user has none.
+///
+/// # Errors
+/// The file is too large, or is not text.
+pub fn read_address_file(path: &Path) -> io::Result<Vec<Address>> {
     match files::read_text(path, FILE_BYTES_MAX) {
         Ok(text) => Ok(addresses_in(&text).collect()),
         Err(error) if matches!(error.kind(), ErrorKind::FileTooLarge | ErrorKind::InvalidData) => Err(error),

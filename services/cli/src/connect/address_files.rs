@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use qmesh::files;
+use qmesh::__cli::read_address_file;
 
 use super::race::Candidate;
 
@@ -37,11 +37,10 @@ pub(super) fn read(data_dir: &Path, name: Option<&str>) -> Vec<Candidate> {
 
 fn read_node(directory: &Path, node: &str) -> Option<AddressFile> {
     let path = directory.join("address");
-    let text = files::read_text(&path, files::BYTES_MAX).ok()?;
+    let addresses = read_address_file(&path).ok().filter(|addresses| !addresses.is_empty())?;
     let modified_at = fs::metadata(&path).and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
     let modified_at = modified_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let addresses = files::lines(&text).filter_map(|line| line.trim().parse().ok());
-    let candidates = addresses.map(|address| Candidate { name: Some(node.to_owned()), address }).collect();
+    let candidates = addresses.into_iter().map(|address| Candidate { name: Some(node.to_owned()), address }).collect();
     Some(AddressFile { modified_at, candidates })
 }
 

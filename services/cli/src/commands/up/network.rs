@@ -6,7 +6,10 @@ use std::{
 };
 
 use anyhow::Context as _;
-use qmesh::{__cli::args::NodeArgs, Address, files};
+use qmesh::{
+    __cli::{args::NodeArgs, read_address_file},
+    Address,
+};
 use qmesh_terminal::exit::{Exit, Problem};
 
 use crate::{hosting::Hosting, parse::addresses};
@@ -20,11 +23,7 @@ pub(super) fn choose_address(args: &mut NodeArgs) -> anyhow::Result<()> {
         return Ok(());
     }
     let path = args.identity.data_dir.path.join("seeds");
-    let stored = match files::read_text(&path, files::BYTES_MAX) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        read => read.with_context(|| format!("cannot read {}", path.display()))?,
-    };
-    let stored = files::lines(&stored).filter_map(|line| line.trim().parse::<Address>().ok());
+    let stored = read_address_file(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let seeds = args.hosting.seed.iter().flatten().cloned().chain(stored);
     let seeds: Vec<_> = seeds.filter(|seed| !seed.is_loopback()).collect();
     let Some(first) = seeds.first() else { return Ok(()) };
