@@ -8,7 +8,7 @@ use std::{
 use parking_lot::Mutex;
 use qmesh::testing::{CallKind, Fault, Link, LogEntry, Mesh, MeshBuilder, each_seed, seeds, simulate};
 use qmesh_test_support::size;
-use qmesh_tests::{EXPECTED_PANIC, expect_panics, millis, secs, spawn, swarm, work};
+use qmesh_tests::{EXPECTED_PANIC, accounts, expect_panics, millis, secs, spawn, swarm, work};
 
 fn mesh(seed: u64) -> MeshBuilder {
     // `furnish` configures each node whenever that node starts or restarts.
@@ -176,6 +176,18 @@ async fn a_second_furnish_adds_to_the_first() {
     let mesh = mesh(1).furnish(|_, node| node.serve(work::server().named("tests.Second"))).build().await;
     for service in ["tests.Work", "tests.Second"] {
         mesh.node(0).client_named::<work::WorkClient>(service).whoami().fail_fast().await.unwrap();
+    }
+    mesh.shutdown().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mesh_agrees_only_once_a_restarted_node_offers_its_entities() {
+    let store = accounts::Store::default();
+    let mesh = Mesh::builder().furnish(move |_, node| node.serve(accounts::server(&store))).build().await;
+    mesh.restart(2).await;
+    mesh.agree(secs(5)).await;
+    for node in mesh.nodes() {
+        assert_eq!(node.directory().snapshot().endpoints("tests.Account").len(), 3, "{}", node.name());
     }
     mesh.shutdown().await;
 }

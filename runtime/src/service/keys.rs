@@ -103,6 +103,7 @@ pub(crate) struct Keys {
     claims: AtomicUsize,
     /// Whether the node has discovered the other nodes. Until then, any of them may hold any key.
     is_mesh_discovered: AtomicBool,
+    has_awaited_mesh: AtomicBool,
 }
 
 struct VersionedTable {
@@ -131,13 +132,21 @@ impl Keys {
             table: Mutex::new(VersionedTable { table_version, table }),
             claims: AtomicUsize::new(0),
             is_mesh_discovered: AtomicBool::new(false),
+            has_awaited_mesh: AtomicBool::new(false),
         }
     }
 
     /// Waits until the node has discovered the other nodes. Cancel safe.
     pub(crate) async fn wait_for_mesh(&self) {
+        self.has_awaited_mesh.store(true, Ordering::Release);
         Arc::clone(&self.host).wait_for_discovery().await;
         self.is_mesh_discovered.store(true, Ordering::Release);
+    }
+
+    /// Whether [`wait_for_mesh`](Self::wait_for_mesh) has yet to return for the first time.
+    #[cfg(feature = "testing")]
+    pub(crate) fn is_waiting_for_mesh(&self) -> bool {
+        self.has_awaited_mesh.load(Acquire) && !self.is_mesh_discovered.load(Acquire)
     }
 
     /// Acquires the key if that needs no request to another instance. Otherwise returns `None`.

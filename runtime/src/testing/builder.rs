@@ -143,7 +143,6 @@ impl MeshBuilder {
             mesh.restart(number).await;
         }
         mesh.agree(CONVERGENCE_TIMEOUT).await;
-        mesh.agree_on_entity_services().await;
         mesh.watcher = Some(checks::watch(&mesh));
         mesh
     }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use qmesh_discovery::{NodeState, Snapshot};
 use tokio::time::{Instant, sleep};
 
@@ -61,7 +62,8 @@ fn check_queues(node: &Node, ledger: &Ledger) {
 
 impl Mesh {
     /// Waits for membership to converge: every running node sees exactly the running nodes, ready and in
-    /// their current incarnations. Returns the time that this took.
+    /// their current incarnations, with their services. It does not wait for a warm-up or a slow store. Returns the time
+    /// that this took.
     ///
     /// # Panics
     /// Panics if the nodes do not converge within `limit`. The message shows each node's view.
@@ -71,27 +73,11 @@ impl Mesh {
         let agree = || {
             let nodes = self.nodes();
             let expected: View = nodes.iter().flat_map(own_view).collect();
-            nodes.iter().all(|node| view(&node.directory().snapshot()) == expected)
+            nodes.iter().all(|node| view(&node.directory().snapshot()) == expected && !awaits_discovery(node))
         };
         let has_converged = wait_until(limit, agree).await;
         assert!(has_converged, "the nodes did not converge within {limit:?}: {}", self.views());
         start.elapsed()
-    }
-
-    /// Waits until the nodes see each other's services with entities. A node announces those only once it knows the
-    /// mesh, and a key that is used before then may move. A warm-up or a slow store is not awaited.
-    pub(super) async fn agree_on_entity_services(&self) {
-        let mut nodes = self.nodes();
-        nodes.retain(|node| node.inner().endpoints().iter().any(|it| it.has_entities() && !it.is_ready()));
-        if nodes.is_empty() {
-            return;
-        }
-        for node in &nodes {
-            Arc::clone(node.inner()).wait_for_discovery().await;
-        }
-        // The services have waited for the same moment, and must run first.
-        sleep(CONDITION_INTERVAL).await;
-        self.agree(CONVERGENCE_TIMEOUT).await;
     }
 
     fn views(&self) -> String {
@@ -150,6 +136,14 @@ impl Mesh {
         let _is_idle = wait_until(limit, || busy().is_empty()).await;
         busy()
     }
+}
+
+/// Whether the node will announce a service with entities once it knows the mesh. A key that is used before then may move.
+fn awaits_discovery(node: &Node) -> bool {
+    let mut unready = node.inner().endpoints();
+    unready.retain(|endpoint| endpoint.has_entities() && !endpoint.is_ready());
+    let is_discovering = || Arc::clone(node.inner()).wait_for_discovery().now_or_never().is_none();
+    unready.iter().any(|endpoint| endpoint.core.keys().is_waiting_for_mesh() || is_discovering())
 }
 
 async fn wait_until(limit: Duration, condition: impl Fn() -> bool) -> bool {
