@@ -62,7 +62,10 @@ pub use self::{
     gopher_map::{AnnounceError, GopherMap, StartError},
     gossip::GossipStopped,
     neighbours::neighbours,
-    record::{Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, RecordTooLarge, ServiceRecord, UnreadyInstance, UnreadyService, UnreadyState},
+    record::{
+        Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, RecordTooLarge, ServiceRecord,
+        UnreadyInstance, UnreadyService, UnreadyState,
+    },
     seeds::{SeedError, SeedSource},
     stats::{GossipStats, Rejection},
 };

@@ -9,11 +9,11 @@ mod wire;
 
 use qmesh_transport::{Address, NodeId};
 
+pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, signer};
 pub use self::{
     sealed::RecordTooLarge,
     unready::{UnreadyInstance, UnreadyService, UnreadyState},
 };
-pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, signer};
 
 /// Maximum size of a signed record in bytes, including the signature and the certificate chain.
 ///

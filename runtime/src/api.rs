@@ -20,7 +20,8 @@ pub mod directory {
     #[cfg(feature = "mdns")]
     pub use qmesh_discovery::Mdns;
     pub use qmesh_discovery::{
-        Change, Directory, NodeRecord, NodeState, SeedError, SeedSource, ServiceRecord, Snapshot, UnreadyInstance, UnreadyService, UnreadyState, Watch,
+        Change, Directory, NodeRecord, NodeState, SeedError, SeedSource, ServiceRecord, Snapshot,
+        UnreadyInstance, UnreadyService, UnreadyState, Watch,
     };
 }
 

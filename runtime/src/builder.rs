@@ -416,7 +416,13 @@ impl NodeBuilder {
     fn startup_announcement(&mut self, mut addresses: Vec<Address>) -> Announcement {
         addresses.extend(self.config.relay.then(|| Address::Relay(self.name.clone())));
         let zone = self.zone.take();
-        Announcement { state: NodeState::Starting, addresses, zone, services: Vec::new(), unready: Vec::new() }
+        Announcement {
+            state: NodeState::Starting,
+            addresses,
+            zone,
+            services: Vec::new(),
+            unready: Vec::new(),
+        }
     }
 
     /// Opens the node's own subdirectory of `root`, which locks the node's name. If the name is in use and

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::{
     call::{
         Failure, Labels, Metadata, Outcome, Reason,
-        inherited::{Allowance, HandlerReport, Inherited, Terms},
+        inherited::{Allowance, HandlerReport, Inheritance, Inherited, Terms},
         key::{self, CallKey, Candidate},
         notes::{AnswerMetadata, ResponseMetadata},
         stream::{Receiver, stream},
@@ -365,7 +365,8 @@ async fn replies() -> Vec<Vector> {
     }
     // Spend one retry inside the handler, so that the reply reports it.
     Inherited::new(None, Allowance { hops: 1, retries: 3 }).enter(|| {
-        let mut terms = Terms::of_new_chain(&Config::local(), Instant::now(), None);
+        let mut terms =
+            Terms::begin(&Config::local(), None, None, Inheritance::Everything, Instant::now()).unwrap();
         assert!(terms.withdraw());
         Reply::<_, Never>::wire(Responder::call(Arc::clone(&replies), 0), Codec::MessagePack)
             .answer(Ok(7_u8), (form(), form()));

@@ -232,7 +232,9 @@ pub mod __cli {
 pub mod __private {
     pub use crate::{
         __contract_trait as contract_trait, __with_node as with_node, __without_node as without_node,
-        contract::{Code, Failure, NotAResult, ResultProbe, SyncUnlessAllMethodsTakeMutSelf, Travels, travels},
+        contract::{
+            Code, Failure, NotAResult, ResultProbe, SyncUnlessAllMethodsTakeMutSelf, Travels, travels,
+        },
     };
     #[cfg(feature = "node")]
     pub use crate::{

@@ -119,11 +119,10 @@ pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
     launch(|command| command, work)
 }
 
-/// Like [`run_with`], for a program that adds its own flags `F` to the node's:
+/// Like [`run_with`], for a program that adds its own flags `F` to the node's. The program declares them with clap 4
+/// (`cargo add clap --features derive`):
 ///
 /// ```no_run
-/// use qmesh::clap;
-///
 /// #[derive(clap::Args)]
 /// struct Flags {
 ///     /// Sell nothing.

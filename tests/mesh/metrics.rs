@@ -158,13 +158,10 @@ async fn measured_nodes(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
     expect_panics();
     let (serving, calling) = (Meter::new(), Meter::new());
     let policy = qmesh::RestartPolicy { intensity: RESTARTS_MAX, ..Default::default() };
-    let server =
-        MeasuredServer::new(|| Service).restart(policy).authorize(|_, _, method| {
-            match method {
-                "secret" => qmesh::server::Decision::Deny,
-                _ => qmesh::server::Decision::Allow,
-            }
-        });
+    let server = MeasuredServer::new(|| Service).restart(policy).authorize(|_, _, method| match method {
+        "secret" => qmesh::server::Decision::Deny,
+        _ => qmesh::server::Decision::Allow,
+    });
     let node = mesh.node("node-0").serve(server).telemetry(Telemetry::none().metrics(&serving.0));
     let caller = mesh.node("caller").telemetry(Telemetry::none().metrics(&calling.0));
     let nodes = [node.start().await.unwrap(), caller.start().await.unwrap()];

@@ -196,13 +196,13 @@ async fn the_sends_of_a_start_run_on_its_own_instance_once_it_is_ready() {
             }
             with.client::<StepsClient>().note(4).try_send()
         };
-        let started = async move |walker: &mut Walker, cx: &Context| {
-            send_step(cx, way, 0, SERVICE).await?;
+        let started = async |walker: &mut Walker, cx: &Context| {
+            send_step(cx, *cx.dependency(), 0, SERVICE).await?;
             sleep(secs(1)).await;
             walker.note(cx, 9).await;
             Ok::<_, Failure>(())
         };
-        let server = walker.server().queue(2).ready_when(warm_up).started(started);
+        let server = walker.server().queue(2).dependency(way).ready_when(warm_up).started(started);
         let _served = second.serve(server).await.unwrap();
         walker.has_seen(6, &format!("{way:?}")).await;
         assert_eq!(*walker.seen.lock(), [9, 1, 2, 3, 4, 0].map(|number| (number, "second".to_owned())));

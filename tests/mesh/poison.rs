@@ -138,7 +138,8 @@ async fn calls_in_the_queue_of_a_service_that_cannot_restart_are_not_executed() 
 
 #[tokio::test(start_paused = true)]
 async fn a_custom_restart_policy_keeps_its_backoff_and_its_limit() {
-    let limited = |server: Server<_, _>| server.restart(RestartPolicy { intensity: 5, ..RestartPolicy::default() });
+    let limited =
+        |server: Server<_, _>| server.restart(RestartPolicy { intensity: 5, ..RestartPolicy::default() });
     let mesh = start(1, &CakeService::default(), limited).await;
     let (client, began) = (mesh.client::<CakeClient>(0), Instant::now());
     for _ in 0..6 {

@@ -168,7 +168,10 @@ fn the_log_has_the_lines_of_the_program_but_not_those_of_libraries() {
         tracing::debug!(target: "shop", items = 2, "an order is placed");
         tracing::info!(target: "hyper::client", "a connection is reused");
     });
-    assert_eq!(Vec::from_iter(log.entries().into_iter().map(|it| it.what)), ["shop: an order is placed items=2"]);
+    assert_eq!(
+        Vec::from_iter(log.entries().into_iter().map(|it| it.what)),
+        ["shop: an order is placed items=2"]
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,8 @@ use std::{
 };
 
 use qmesh::{
-    Node, NodeRef, Outcome, Reason, Receiver, RestartPolicy, Rules, Server, ServiceClient, diagnostics::ActorState, directory::NodeState, server::WarmUp,
+    Node, NodeRef, Outcome, Reason, Receiver, RestartPolicy, Rules, Server, ServiceClient,
+    diagnostics::ActorState, directory::NodeState, server::WarmUp,
 };
 use qmesh_tests::{
     EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
@@ -335,7 +336,10 @@ async fn callers_learn_why_an_entity_cannot_start() {
         for node in &nodes {
             let failure = node.client::<CacheClient>().by_key("ada").node().await.unwrap_err();
             let detail = failure.detail();
-            assert!(detail.contains("`ada` could not start") && detail.contains("the disk is full"), "{failure}");
+            assert!(
+                detail.contains("`ada` could not start") && detail.contains("the disk is full"),
+                "{failure}"
+            );
         }
         TestMesh::shut_down(nodes).await;
     }

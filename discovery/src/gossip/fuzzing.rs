@@ -86,8 +86,13 @@ fn peers_record() -> &'static Sealed {
     static RECORD: OnceLock<Sealed> = OnceLock::new();
     RECORD.get_or_init(|| {
         let order = Order { incarnation: 1, generation: 2, version: 3 };
-        let announcement =
-            Announcement { state: NodeState::Ready, addresses: vec![], zone: None, services: vec![], unready: vec![] };
+        let announcement = Announcement {
+            state: NodeState::Ready,
+            addresses: vec![],
+            zone: None,
+            services: vec![],
+            unready: vec![],
+        };
         Sealed::seal(peer(), order, &announcement).expect("the record is below the size limit")
     })
 }

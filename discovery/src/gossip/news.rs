@@ -120,8 +120,13 @@ mod tests {
     /// A filter for the first of `nodes`, which has verified the records of the others.
     fn filter_with(nodes: &[Credentials]) -> Filter {
         let mut filter = Filter::new(nodes[0].clone(), 100);
-        let announcement =
-            Announcement { state: NodeState::Ready, addresses: Vec::new(), zone: None, services: Vec::new(), unready: Vec::new() };
+        let announcement = Announcement {
+            state: NodeState::Ready,
+            addresses: Vec::new(),
+            zone: None,
+            services: Vec::new(),
+            unready: Vec::new(),
+        };
         let order = Order { incarnation: 1, generation: 1, version: 1 };
         for node in &nodes[1..] {
             let sealed = Sealed::seal(node, order, &announcement).unwrap();

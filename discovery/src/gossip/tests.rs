@@ -42,8 +42,13 @@ fn fixture_with(carrier: Arc<dyn Carrier>) -> Fixture {
 impl Fixture {
     /// Signs a record of this node.
     fn seal(&self, generation: u64, version: u64) -> Sealed {
-        let announcement =
-            Announcement { state: NodeState::Ready, addresses: Vec::new(), zone: None, services: Vec::new(), unready: Vec::new() };
+        let announcement = Announcement {
+            state: NodeState::Ready,
+            addresses: Vec::new(),
+            zone: None,
+            services: Vec::new(),
+            unready: Vec::new(),
+        };
         Sealed::seal(&self.credentials, Order { incarnation: 1, generation, version }, &announcement).unwrap()
     }
 

@@ -16,8 +16,8 @@ use qmesh_transport::{Address, CertificateRefused, Credentials, PeerIdentity, Ro
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::{
-    Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, SUCCESSION_BYTES_MAX, ServiceRecord, UnreadyService, UnreadyState,
-    socket_id::socket_id_of, wire,
+    Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, SUCCESSION_BYTES_MAX, ServiceRecord,
+    UnreadyService, UnreadyState, socket_id::socket_id_of, wire,
 };
 
 /// The prefix of the signed bytes, so that a signature that the node made for another purpose is not valid

@@ -66,7 +66,8 @@ fn a_record_matches_the_golden_vectors() {
     // The states in the order of their numbers: 1 starting, 2 ready, 3 draining, 4 gone.
     let states = [NodeState::Starting, NodeState::Ready, NodeState::Draining, NodeState::Gone];
     let states = states.map(|state| {
-        let announcement = Announcement { state, addresses: vec![], zone: None, services: vec![], unready: vec![] };
+        let announcement =
+            Announcement { state, addresses: vec![], zone: None, services: vec![], unready: vec![] };
         let sealed = Sealed::seal(&credentials, ORDER, &announcement).unwrap();
         assert_eq!(open(&sealed.text, &credentials, now).unwrap().state, state);
         let envelope = BASE64_NOPAD.decode(sealed.text.as_bytes()).unwrap();
@@ -271,11 +272,19 @@ fn any_announcement() -> impl Strategy<Value = Announcement> {
         weight,
         fingerprint,
     });
-    let states = [UnreadyState::NotReady, UnreadyState::Starting, UnreadyState::Failing, UnreadyState::GivenUp];
+    let states =
+        [UnreadyState::NotReady, UnreadyState::Starting, UnreadyState::Failing, UnreadyState::GivenUp];
     let unready = (".{1,20}", prop::sample::select(states.to_vec()), prop::option::of(".{0,20}"));
     let unready = unready.prop_map(|(name, state, why)| UnreadyService { name, state, why });
-    let parts = (state, vec(address, 0..4), prop::option::of(".{0,20}"), vec(service, 0..6), vec(unready, 0..3));
-    parts.prop_map(|(state, addresses, zone, services, unready)| Announcement { state, addresses, zone, services, unready })
+    let parts =
+        (state, vec(address, 0..4), prop::option::of(".{0,20}"), vec(service, 0..6), vec(unready, 0..3));
+    parts.prop_map(|(state, addresses, zone, services, unready)| Announcement {
+        state,
+        addresses,
+        zone,
+        services,
+        unready,
+    })
 }
 
 proptest! {

@@ -620,10 +620,12 @@ impl Terms {
         now: Instant,
     ) -> Result<Self, Failure> {
         let deadline = deadline_after(now, timeout.unwrap_or(config.call_timeout));
-        let handler = read(|current| (current.hops, current.deadline));
-        let Some((hops, handler_deadline)) = handler.filter(|_| inheritance != Inheritance::Nothing) else {
+        let Some((hops, handler_deadline)) = read(|current| (current.hops, current.deadline)) else {
             return Ok(Self::of_new_chain(config, deadline, retries));
         };
+        if inheritance == Inheritance::Nothing {
+            return Ok(Self::of_send(config, deadline, now));
+        }
         let hops = use_hop(hops)?;
         let handler_deadline = handler_deadline.filter(|_| inheritance == Inheritance::Everything);
         let inherited = handler_deadline.map(|deadline| nested_deadline(deadline, now));
@@ -636,9 +638,18 @@ impl Terms {
         Ok(Self { deadline, inherited, hops, retries, is_nested: true, fails_fast: false, granted: 0 })
     }
 
+    /// The terms of a handler's one-way send. A `&self` handler is dropped at its deadline, with a send that still waits.
+    /// That send therefore gives up just before, so that the handler can report why.
+    pub(crate) fn of_send(config: &Config, deadline: Instant, now: Instant) -> Self {
+        let is_shared = handler().is_some_and(|handler| !handler.method.exclusive);
+        let dropped_at = read(|current| current.deadline).flatten().filter(|at| is_shared && *at > now);
+        let deadline = dropped_at.map_or(deadline, |at| nested_deadline(at, now).min(deadline));
+        Self::of_new_chain(config, deadline, None)
+    }
+
     /// The terms of a call that inherits nothing.
     #[inline]
-    pub(crate) fn of_new_chain(config: &Config, deadline: Instant, retries: Option<u32>) -> Self {
+    fn of_new_chain(config: &Config, deadline: Instant, retries: Option<u32>) -> Self {
         let (hops, retries) = (config.call_hops, retries.unwrap_or(config.call_retries));
         Self { deadline, inherited: None, hops, retries, is_nested: false, fails_fast: false, granted: 0 }
     }

@@ -103,7 +103,8 @@ impl DeferredCall {
             return Err(Failure::not_sent(Reason::TooLarge, detail));
         }
         // No `..`, so that a new option has to be considered here.
-        let CallOptions { timeout, retries, fails_fast, ref labels, inheritance: _, trace: _, watched: _ } = *options;
+        let CallOptions { timeout, retries, fails_fast, ref labels, inheritance: _, trace: _, watched: _ } =
+            *options;
         let metadata = labels.metadata();
         let (traceparent, tracestate) = options.trace().w3c_headers();
         Ok(Self {

@@ -32,9 +32,7 @@ use crate::{
         setters::setters,
     },
     codec::Role,
-    service::{
-        Conditions, Contract, Endpoint, Envelope, LayeredSend, incoming::negotiate,
-    },
+    service::{Conditions, Contract, Endpoint, Envelope, LayeredSend, incoming::negotiate},
     wire::head::Head,
 };
 

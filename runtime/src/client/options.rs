@@ -227,8 +227,10 @@ impl CallTerms {
     /// Turns a call by name into a one-way send with its own timeout. Returns the head of that send.
     pub(crate) fn turn_into_send(&mut self, config: &Config, timeout: Option<Duration>) -> Head {
         if self.limits.is_nested() {
-            let (timeout, fails_fast) = (timeout.unwrap_or_else(|| self.default_timeout(config)), self.fails_fast());
-            self.limits = Terms::of_new_chain(config, deadline_after(Instant::now(), timeout), None);
+            let (timeout, fails_fast) =
+                (timeout.unwrap_or_else(|| self.default_timeout(config)), self.fails_fast());
+            let now = Instant::now();
+            self.limits = Terms::of_send(config, deadline_after(now, timeout), now);
             self.limits.fails_fast = fails_fast;
         }
         self.head(Allowance::one_way(config)).traced(self.trace.clone())

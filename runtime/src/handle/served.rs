@@ -49,7 +49,10 @@ impl Node {
     ///
     /// # Cancel safety
     /// If cancelled, the service may keep running until the node stops.
-    pub async fn serve<C: Serve<S>, S: Send + 'static>(&self, server: Server<C, S>) -> Result<Served, ServeError> {
+    pub async fn serve<C: Serve<S>, S: Send + 'static>(
+        &self,
+        server: Server<C, S>,
+    ) -> Result<Served, ServeError> {
         NodeRef::from(self).serve(server).await
     }
 }

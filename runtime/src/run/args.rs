@@ -122,7 +122,9 @@ fn check_unique(command: &Command) -> Result<(), ProgramError> {
     let (mut fields, mut flags) = (BTreeSet::new(), BTreeSet::new());
     for arg in command.get_arguments() {
         let taken_flag = arg.get_long().filter(|flag| !flags.insert(*flag));
-        if let Some(name) = taken_flag.or_else(|| Some(arg.get_id().as_str()).filter(|it| !fields.insert(*it))) {
+        if let Some(name) =
+            taken_flag.or_else(|| Some(arg.get_id().as_str()).filter(|it| !fields.insert(*it)))
+        {
             let what = format!("the program's flag `{name}` has the name of one of the node's");
             return Err(ProgramError::failed(what).hint("rename the flag and its field"));
         }

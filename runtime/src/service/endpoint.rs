@@ -199,7 +199,9 @@ impl Endpoint {
         if self.admit_send_now(labels)? {
             return Ok(());
         }
-        timeout_at(deadline, self.inbox.admit_without_deadline()).await.map_err(|_late| one_way_timed_out())?
+        timeout_at(deadline, self.inbox.admit_without_deadline())
+            .await
+            .map_err(|_late| one_way_timed_out())?
     }
 
     /// Whether the code that is being polled belongs to the state that gets a send with this key.

@@ -145,7 +145,12 @@ impl Inbox {
         Self::with_slots(Arc::clone(&self.shedder), slots, self.capacity, overdraft)
     }
 
-    fn with_slots(shedder: Arc<Shedder>, slots: Arc<Semaphore>, capacity: usize, overdraft: Arc<Overdraft>) -> Self {
+    fn with_slots(
+        shedder: Arc<Shedder>,
+        slots: Arc<Semaphore>,
+        capacity: usize,
+        overdraft: Arc<Overdraft>,
+    ) -> Self {
         Self {
             shedder,
             slots,

@@ -102,7 +102,9 @@ impl fmt::Display for LogEntry {
 impl Subscriber for Log {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         let target = metadata.target();
-        metadata.is_event() && *metadata.level() <= Level::DEBUG && (is_of_qmesh(target) || is_of_program(target))
+        metadata.is_event()
+            && *metadata.level() <= Level::DEBUG
+            && (is_of_qmesh(target) || is_of_program(target))
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {

@@ -88,7 +88,8 @@ async fn try_call(catalog: &Catalog, request: Request, responder: &mut Responder
     let send = |codec, arguments, upload| {
         let client = callee.client(codec);
         // A call by name keeps its handler's deadline until an instance has told it that the method is one-way.
-        let client = if method.one_way || options.detached == Some(true) { client.detached() } else { client };
+        let client =
+            if method.one_way || options.detached == Some(true) { client.detached() } else { client };
         let (client, request) = prepare(client, &method.name, &options, arguments);
         async move { client?.call(RawRequest { upload, download, timeout: remaining, ..request }).await }
     };

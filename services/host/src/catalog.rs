@@ -51,7 +51,11 @@ impl Catalog {
     /// The failure of a call that has found no instance.
     pub(crate) fn absence(&self, service: &str) -> Failure {
         let unready = self.node.directory().snapshot().unready(service).first().map(ToString::to_string);
-        Failure::new(Outcome::NotSent, Reason::NoEndpoint, unready.unwrap_or_else(|| format!("no node serves {service}")))
+        Failure::new(
+            Outcome::NotSent,
+            Reason::NoEndpoint,
+            unready.unwrap_or_else(|| format!("no node serves {service}")),
+        )
     }
 
     /// Waits up to the node's call timeout for an instance.

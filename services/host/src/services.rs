@@ -8,12 +8,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh::{
-    Codec, NodeRef, Server,
-    diagnostics::Warning,
-    raw::RawServer,
-    server::Served,
-};
+use qmesh::{Codec, NodeRef, Server, diagnostics::Warning, raw::RawServer, server::Served};
 use qmesh_services::store::Configured;
 use tokio::{
     sync::{Notify, oneshot},

@@ -61,7 +61,8 @@ impl<S: Store + Clone> ReplicaService<S> {
     /// functions, the lowest right applies.
     pub fn access(mut self, right: impl Fn(&str, &str) -> Right + Send + Sync + 'static) -> Self {
         let earlier = self.settings.access.right;
-        self.settings.access.right = Arc::new(move |caller, name| earlier(caller, name).min(right(caller, name)));
+        self.settings.access.right =
+            Arc::new(move |caller, name| earlier(caller, name).min(right(caller, name)));
         self.has_rights = true;
         self
     }

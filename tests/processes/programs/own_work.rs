@@ -79,7 +79,13 @@ async fn a_program_has_flags_of_its_own_beside_the_settings() {
 async fn an_unknown_or_clashing_flag_is_explained() {
     let host = Host::new("");
     let output = host.run(WORKER, &["--listn", "127.0.0.1:0"], &[]).await;
-    assert!(output.code == 2 && output.stderr.contains("a similar argument exists: '--listen'"), "{output:?}");
+    assert!(
+        output.code == 2 && output.stderr.contains("a similar argument exists: '--listen'"),
+        "{output:?}"
+    );
     let output = host.run("clashing", &[], &[]).await;
-    assert!(output.code == 1 && output.stderr.contains("flag `zone` has the name of one of the node's"), "{output:?}");
+    assert!(
+        output.code == 1 && output.stderr.contains("flag `zone` has the name of one of the node's"),
+        "{output:?}"
+    );
 }

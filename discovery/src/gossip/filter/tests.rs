@@ -29,8 +29,13 @@ fn now() -> Now {
 
 /// Signs a record for the node with these credentials.
 fn seal(credentials: &Credentials, generation: u64, version: u64) -> Sealed {
-    let announcement =
-        Announcement { state: NodeState::Ready, addresses: Vec::new(), zone: None, services: Vec::new(), unready: Vec::new() };
+    let announcement = Announcement {
+        state: NodeState::Ready,
+        addresses: Vec::new(),
+        zone: None,
+        services: Vec::new(),
+        unready: Vec::new(),
+    };
     Sealed::seal(credentials, Order { incarnation: 1, generation, version }, &announcement).unwrap()
 }
 

@@ -68,9 +68,12 @@ async fn send_despite(
     options: &CallOptions,
 ) -> Result<RawReply, Failure> {
     let options = CallOptions { inheritance: Inheritance::Nothing, fails_fast: true, ..options.clone() };
-    let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(route), options.terms_on(node, route, 0)?);
+    let mut attempts =
+        CallAttempts::new(Arc::clone(node), Arc::clone(route), options.terms_on(node, route, 0)?);
     match attempts.reach_endpoint().await {
-        Ok(endpoint) if attempts.is_one_way(&endpoint) => attempts.call_or_send(arguments, options.timeout).await,
+        Ok(endpoint) if attempts.is_one_way(&endpoint) => {
+            attempts.call_or_send(arguments, options.timeout).await
+        }
         _ => Err(refusal),
     }
 }

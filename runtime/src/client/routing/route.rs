@@ -357,7 +357,16 @@ impl Route {
         let chosen =
             if let Selection::Chosen(instance) = selection { Some(Arc::clone(instance)) } else { None };
         let group = Mutex::new(None);
-        self.table.store(Arc::new(EndpointTable { version, local, unready, remotes, pool, chosen, group, policy }));
+        self.table.store(Arc::new(EndpointTable {
+            version,
+            local,
+            unready,
+            remotes,
+            pool,
+            chosen,
+            group,
+            policy,
+        }));
     }
 
     /// This node's instance, if it is not ready. One with entities does not know yet which keys it will own.

@@ -31,7 +31,8 @@ impl NodeInner {
         let mut states = Vec::from_iter(given_up.iter().map(|it| (it.key().clone(), UnreadyState::GivenUp)));
         // Another service may have taken the name.
         states.retain(|(name, _)| !offers.contains_key(name));
-        states.extend(offers.iter().filter_map(|it| it.unready_state().map(|state| (it.key().clone(), state))));
+        states
+            .extend(offers.iter().filter_map(|it| it.unready_state().map(|state| (it.key().clone(), state))));
         states.sort_unstable();
         let entry = |(name, state): (String, UnreadyState)| {
             let why = state.has_failed().then(|| self.shown_failure(&name)).flatten();
@@ -49,7 +50,9 @@ impl NodeInner {
 
     /// Handles a failure of a service that will be restarted. Unless the service was ready, its start has failed.
     pub(super) fn note_failure(&self, service: &str) {
-        let Some(offer) = self.services.offers.get(service).filter(|it| !it.endpoint.is_ready()) else { return };
+        let Some(offer) = self.services.offers.get(service).filter(|it| !it.endpoint.is_ready()) else {
+            return;
+        };
         offer.is_failing.store(true, Relaxed);
         drop(offer);
         self.announce_unready();

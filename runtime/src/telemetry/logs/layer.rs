@@ -39,6 +39,7 @@ use crate::{
         inherited::{self, Traced},
     },
     telemetry::{
+        log_source,
         recorder::{TracePosition, fair::Class},
         span::SpanParent,
         tracer::Tracer,

@@ -40,7 +40,8 @@ fn read_node(directory: &Path, node: &str) -> Option<AddressFile> {
     let addresses = read_address_file(&path).ok().filter(|addresses| !addresses.is_empty())?;
     let modified_at = fs::metadata(&path).and_then(|file| file.modified()).unwrap_or(SystemTime::UNIX_EPOCH);
     let modified_at = modified_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let candidates = addresses.into_iter().map(|address| Candidate { name: Some(node.to_owned()), address }).collect();
+    let candidates =
+        addresses.into_iter().map(|address| Candidate { name: Some(node.to_owned()), address }).collect();
     Some(AddressFile { modified_at, candidates })
 }
 

@@ -210,7 +210,10 @@ impl Shared {
         }
         // Record the missing service, so that `qmesh doctor` reports it.
         self.node.diagnostics().note_unserved(service);
-        let text = self.catalog.why_unready(service).unwrap_or_else(|| format!("no node serves {service} at present"));
+        let text = self
+            .catalog
+            .why_unready(service)
+            .unwrap_or_else(|| format!("no node serves {service} at present"));
         Err(Failure::new(Outcome::NotSent, Reason::NoEndpoint, text).into())
     }
 

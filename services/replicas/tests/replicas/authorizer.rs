@@ -139,7 +139,8 @@ fn every_function_for_rights_applies() {
         let mut service = ReplicaService::new(MemoryStore::new());
         for (by_access, by_authorizer) in [("client/a", "client/b"), ("client/c", "client/d")] {
             service = service.access(move |caller, _| unless(caller, by_access));
-            service = service.authorize(move |request| async move { Ok(unless(&request.caller, by_authorizer)) });
+            service =
+                service.authorize(move |request| async move { Ok(unless(&request.caller, by_authorizer)) });
         }
         let mesh = mesh(1, 1, 1, service).await;
         for client in ["a", "b", "c", "d"] {

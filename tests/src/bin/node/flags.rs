@@ -2,8 +2,6 @@
 
 use std::process::ExitCode;
 
-use qmesh::clap;
-
 #[derive(clap::Args)]
 struct Flags {
     /// The word before the name.

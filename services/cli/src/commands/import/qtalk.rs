@@ -2,7 +2,10 @@
 
 use std::{ffi::OsString, fmt, future::pending, io, process::ExitCode, time::Duration};
 
-use qmesh::{Backoff, server::{ServeError, TaskGroup}};
+use qmesh::{
+    Backoff,
+    server::{ServeError, TaskGroup},
+};
 use qmesh_gateway::qtalk::publish::{PeerMethod, Publication, PublishError, Publisher};
 use qmesh_qtalk::{Address, Dialer, Peer, SessionError};
 use qmesh_terminal::{
