@@ -46,6 +46,8 @@ pub(crate) enum Way {
     Raw,
 }
 
+type StepsSetup = Server<StepsContract, Walker>;
+
 /// The numbers that the handlers have recorded, each with its node.
 type Seen = Arc<Mutex<Vec<(u32, String)>>>;
 
@@ -56,12 +58,12 @@ struct Walker {
 }
 
 impl Walker {
-    fn server(&self) -> Server<StepsContract, Self> {
+    fn server(&self) -> StepsSetup {
         let walker = self.clone();
         StepsServer::new(move || walker.clone())
     }
 
-    fn entities(&self) -> Server<StepsContract, Self> {
+    fn entities(&self) -> StepsSetup {
         let walker = self.clone();
         StepsServer::per_key(move |_| walker.clone())
     }
@@ -149,7 +151,7 @@ async fn two_services(walker: &Walker) -> [Node; 2] {
 }
 
 /// A mesh of one node, whose shutdown checks that no slot is left taken.
-async fn single_node(server: impl Fn() -> Server<StepsContract, Walker> + Send + Sync + 'static) -> Mesh {
+async fn single_node(server: impl Fn() -> StepsSetup + Send + Sync + 'static) -> Mesh {
     Mesh::builder().nodes(1).furnish(move |_, node| node.serve(server())).build().await
 }
 
@@ -224,14 +226,12 @@ async fn a_service_that_starts_with_its_node_can_send_to_itself() {
 
 #[tokio::test(start_paused = true)]
 async fn a_handler_overdraws_its_own_queue_and_leaves_its_capacity_unchanged() {
-    for has_layer in [false, true] {
+    let variants: [fn(StepsSetup) -> StepsSetup; 3] =
+        [|server| server, |server| server.layer(Identity::new()), |server| server.pool(1)];
+    for variant in variants {
         let walker = Walker::default();
         let served = walker.clone();
-        let mesh = single_node(move || match has_layer {
-            true => served.server().queue(4).layer(Identity::new()),
-            false => served.server().queue(4),
-        })
-        .await;
+        let mesh = single_node(move || variant(served.server().queue(4))).await;
         let steps = mesh.client::<StepsClient>(0);
         for way in WAYS {
             let began = Instant::now();

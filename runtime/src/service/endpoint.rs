@@ -207,7 +207,11 @@ impl Endpoint {
     /// Whether the code that is being polled belongs to the state that gets a send with this key.
     fn is_own_send(&self, key: Option<&CallKey>) -> bool {
         let is_called = |sender: Waiter| sender.entity == self.called_address(key) as u64;
-        self.is_started_by_caller() || Waiter::current(&|| 0).is_some_and(is_called)
+        // The states of a pool have their own addresses, but share the queue.
+        let shares_queue = inherited::handler().is_some_and(|handler| handler.service == self.core.address());
+        (shares_queue && !self.has_entities())
+            || self.is_started_by_caller()
+            || Waiter::current(&|| 0).is_some_and(is_called)
     }
 
     /// Whether the code that is being polled is a step of the service's start.

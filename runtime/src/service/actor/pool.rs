@@ -20,7 +20,7 @@ use crate::{
         lifecycle::tasks::row_of,
         starting,
     },
-    supervisor::{RestartHistory, RestartPolicy},
+    supervisor::RestartHistory,
     task::{self, Owned},
 };
 
@@ -114,7 +114,7 @@ impl Pool {
             Event::Failed(why) => why,
         };
         self.members[index].mailbox = None;
-        let policy = self.instance.restart.unwrap_or(RestartPolicy::UNLIMITED);
+        let policy = self.instance.restart.unwrap_or_default();
         let has_others = self.members.iter().any(|member| member.mailbox.is_some());
         let Some(backoff) = policy.decide(&mut self.history, Instant::now()).filter(|_| has_others) else {
             return Err(why.into());
@@ -162,7 +162,9 @@ async fn run_member(
         state.start().await?;
         Ok::<_, ActorProcessingErr>(Some(state))
     };
-    let Some(mut state) = Box::pin(starting::step_of(instance.core.address(), start)).await? else { return Ok(()) };
+    let Some(mut state) = Box::pin(starting::step_of(instance.core.address(), start)).await? else {
+        return Ok(());
+    };
     // Ignore a send error, which means that the pool has stopped.
     drop(events.send((index, Event::Started(messages.mailbox()))).await);
     loop {
