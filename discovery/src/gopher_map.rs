@@ -60,8 +60,8 @@ const GREETED_PEERS_MAX: usize = 8;
 /// for name in ["lobby", "cellar"] {
 ///     let (credentials, session) = (identity.credentials(name)?, Arc::<Session>::default());
 ///     let id = credentials.id();
-///     let (addresses, services, unready) = (vec![], vec![], vec![]);
-///     let announcement = Announcement { state: NodeState::Ready, addresses, zone: None, services, unready };
+///     let (state, addresses, services, unready) = (NodeState::Ready, vec![], vec![], vec![]);
+///     let announcement = Announcement { state, addresses, zone: None, services, is_stalled: false, unready };
 ///     let map = GopherMap::start(Config::local(), credentials, 1, announcement, session.clone()).await?;
 ///     session.own.get_or_init(|| id);
 ///     started.push((id, map, session));

@@ -64,6 +64,8 @@ pub struct Announcement {
     pub zone: Option<String>,
     /// The services that the node offers.
     pub services: Vec<ServiceRecord>,
+    /// Whether the node's services cannot run at present, because its program blocks all their threads.
+    pub is_stalled: bool,
     /// The services that it has, but does not offer. Peers get them only if the record has room.
     pub unready: Vec<UnreadyService>,
 }
@@ -94,6 +96,8 @@ pub struct NodeRecord {
     pub zone: Option<String>,
     /// The services that the node offers.
     pub services: Vec<ServiceRecord>,
+    /// Whether the node's services cannot run at present. It keeps its keys, and other calls prefer other nodes.
+    pub is_stalled: bool,
     /// The services that it has, but does not offer. A full record omits them.
     pub unready: Vec<UnreadyService>,
 }

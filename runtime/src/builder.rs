@@ -12,8 +12,11 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use qmesh_discovery::{Announcement, GopherMap, NodeState, SeedSource, StartError as GossipError};
-use qmesh_transport::{Address, Credentials, Identity, IdentityError, Issuer, Listener, MemoryNetwork};
+use qmesh_transport::{
+    Address, Credentials, Identity, IdentityError, Issuer, Listener, MemoryNetwork, Runtimes,
+};
 use tokio::sync::mpsc;
+use tracing::{Instrument as _, instrument::WithSubscriber as _};
 
 use crate::{
     call::Caller,
@@ -40,7 +43,7 @@ use crate::{
     random::Random,
     service::{
         AnyServer, Serve, Server,
-        access::authorize::{Decision, NodeRules, Policy, RuleSets, RuleSource, Rules},
+        access::authorize::{self, Decision, NodeRules, Policy, RuleSets, RuleSource, Rules},
     },
     supervisor::{ActorKind, ChildSpec, SupervisorRef, Tree, Work, looper},
     task::{Executor, Shards},
@@ -91,6 +94,15 @@ pub struct NodeBuilder {
 struct ClaimedName {
     credentials: Credentials,
     data_dir: Option<DataDir>,
+}
+
+/// What a new node needs for its loops, which start after its services.
+struct Loops {
+    listeners: Vec<Arc<dyn Listener>>,
+    events: mpsc::Receiver<peers::PeerEvent>,
+    seeds: Vec<SeedSource>,
+    identity: Identity,
+    initial_addresses: InitialAddresses,
 }
 
 impl Node {
@@ -243,7 +255,7 @@ impl NodeBuilder {
         mut self,
         policy: impl Fn(&Caller, &str, &str) -> Decision + Send + Sync + 'static,
     ) -> Self {
-        self.policies.push(Arc::new(policy));
+        self.policies.push(authorize::user_policy(policy));
         self
     }
 
@@ -310,10 +322,27 @@ impl NodeBuilder {
     /// Boxes the startup future. An `async fn` is compiled in the crate that polls it, so boxing compiles the
     /// startup code once, in this crate, instead of in every program.
     fn start_boxed(self) -> BoxFuture<'static, Result<Node, StartError>> {
-        Box::pin(self.assemble())
+        Box::pin(self.start_in_steps())
     }
 
-    async fn assemble(mut self) -> Result<Node, StartError> {
+    /// The node's own parts start on the node runtime, so that their tasks and sockets belong to it. Services start
+    /// in the caller's task, because that calls the program's code.
+    async fn start_in_steps(mut self) -> Result<Node, StartError> {
+        let runtimes = Runtimes::current();
+        let runtimes = runtimes.map_err(|error| StartError::Part(format!("the node runtime: {error}")))?;
+        let (executor, servers) = (Executor::of_node(runtimes.as_ref()), std::mem::take(&mut self.servers));
+        // If a later step fails, dropping this handle stops the node.
+        let (node, loops) = run_step(&executor, Box::pin(self.assemble(runtimes))).await?;
+        for server in servers {
+            let name = server.contract();
+            let started = node.inner().start_service(server).await;
+            started.map_err(|error| StartError::Service { name, reason: error.to_string() })?;
+        }
+        run_step(&executor, Box::pin(loops.start(Arc::clone(node.inner())))).await?;
+        Ok(node)
+    }
+
+    async fn assemble(mut self, runtimes: Option<Runtimes>) -> Result<(Node, Loops), StartError> {
         self.validate()?;
         let identity = self.identity.take().ok_or_else(|| StartError::NoIdentity(self.name.clone()))?;
         let root = self.data_dir.take().or_else(|| identity.data_dir().map(PathBuf::from));
@@ -367,6 +396,7 @@ impl NodeBuilder {
             tree,
             events: event_log,
             peer_events,
+            runtimes,
             shards,
             policies: std::mem::take(&mut self.policies),
             rules,
@@ -382,16 +412,7 @@ impl NodeBuilder {
             is_alone,
         }));
         prepare(&inner, &gossip_carrier);
-        // If a later step fails, dropping this handle stops the node.
-        let node = Node::new(Arc::clone(&inner));
-        self.start_services_and_loops(&inner, listeners, events, seeds).await?;
-        start_renewal(&inner, identity).await?;
-        // Fetch the list of dead nodes from the first peers, in the background.
-        crate::control::dead_nodes::fetch(&inner);
-        crate::control::kept_traces::announce(&inner);
-        crate::control::history::keep(&inner);
-        publish_addresses(&inner, initial_addresses).await?;
-        Ok(node)
+        Ok((Node::new(inner), Loops { listeners, events, seeds, identity, initial_addresses }))
     }
 
     fn validate(&self) -> Result<(), StartError> {
@@ -421,6 +442,7 @@ impl NodeBuilder {
             addresses,
             zone,
             services: Vec::new(),
+            is_stalled: false,
             unready: Vec::new(),
         }
     }
@@ -466,19 +488,11 @@ impl NodeBuilder {
         (self.random, self.clock) = (Arc::new(Random::seeded(seed)), clock);
         self
     }
+}
 
-    async fn start_services_and_loops(
-        self,
-        node: &Arc<NodeInner>,
-        listeners: Vec<Arc<dyn Listener>>,
-        events: mpsc::Receiver<peers::PeerEvent>,
-        seeds: Vec<SeedSource>,
-    ) -> Result<(), StartError> {
-        for server in self.servers {
-            let name = server.contract();
-            let started = node.start_service(server).await;
-            started.map_err(|error| StartError::Service { name, reason: error.to_string() })?;
-        }
+impl Loops {
+    async fn start(self, node: Arc<NodeInner>) -> Result<(), StartError> {
+        let (Self { listeners, events, seeds, identity, initial_addresses }, node) = (self, &node);
         node.notify_on_full_membership();
         node.warn_of_unmatched_denials(&node.rules().list());
         // Both outlast the loop, so that a restart neither misses nor repeats a change.
@@ -516,7 +530,20 @@ impl NodeBuilder {
             incarnation: node.incarnation(),
             addresses: events::addresses(&node.addresses()),
         });
-        Ok(())
+        start_renewal(node, identity).await?;
+        // Fetch the list of dead nodes from the first peers, in the background.
+        crate::control::dead_nodes::fetch(node);
+        crate::control::kept_traces::announce(node);
+        crate::control::history::keep(node);
+        publish_addresses(node, initial_addresses).await
+    }
+}
+
+/// Runs a step of the start on `executor`. Its log lines go where the caller's do.
+async fn run_step<T: Send + 'static>(executor: &Executor, step: BoxFuture<'static, T>) -> T {
+    match executor {
+        Executor::Ambient => step.await,
+        Executor::Runtime(_) => executor.run(step.in_current_span().with_current_subscriber()).await,
     }
 }
 

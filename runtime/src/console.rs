@@ -144,10 +144,11 @@ impl Console {
         let guard = Guard { address, token };
         let shutdown = CancellationToken::new();
         let limiters = &node.inner().limiters;
+        let node_executor = node.inner().own_executor().enter(Executor::current);
         let node = Arc::downgrade(node.inner());
         let server = Server {
             node,
-            node_executor: Executor::current(),
+            node_executor,
             guard,
             allows_deletes,
             connections: limiters.get(Limit::ConsoleConnections),

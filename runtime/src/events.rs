@@ -55,6 +55,11 @@ impl Happened {
     }
 }
 
+/// Names the cause of a stall.
+pub(crate) fn blocking_code(methods: &[String]) -> String {
+    if methods.is_empty() { "code outside the node's services".to_owned() } else { methods.join(", ") }
+}
+
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 const fn is_zero(count: &u64) -> bool {
     *count == 0
@@ -176,6 +181,19 @@ mesh_events! {
         /// Advice on how to avoid this.
         why: String,
     } => "the node has stopped: {why}";
+
+    /// The program has blocked all worker threads for a second. The node keeps its sessions and entities, but
+    /// serves no calls.
+    WARN "stalled" Stalled {
+        /// The methods that the threads are running, as `service/method`.
+        methods: Vec<String>,
+    } => "all worker threads are blocked, by {}; callers prefer other nodes", blocking_code(methods);
+
+    /// A worker thread is free again after a stall.
+    INFO "stall_ended" StallEnded {
+        /// How long the stall has lasted, in milliseconds.
+        after_ms: u64,
+    } => "the worker threads run again after {}", HumanDuration(Duration::from_millis(*after_ms));
 
     /// A node has joined the mesh.
     INFO "joined" Joined {

@@ -4,7 +4,7 @@
 //! node
 //!  |- gossip, seeds, peers, renewal, revocations    loops, restarted with backoff
 //!  |- policy, redial, addresses          loops, restarted with backoff
-//!  |- io-watchdog, mdns                  threads, restarted with backoff
+//!  |- io-watchdog, mdns                  helpers, restarted with backoff
 //!  |- listener/<address>                 a loop, restarted with backoff
 //!  |- connection/<peer>                  a supervisor: one session, dialled on demand
 //!  |    |- session                       a loop, restarted with backoff
@@ -43,6 +43,7 @@ mod services;
 mod shutdown;
 pub(crate) mod sockets;
 mod spread;
+mod stalls;
 mod start_error;
 mod state;
 mod target;

@@ -25,7 +25,7 @@ mod traffic;
 mod waterfall;
 
 pub use about::{About, BackupCheck, RefusedInfo, UnreachableInfo, UnsavedEntities, Warning};
-pub(crate) use about::{Departure, HungHandler, RestartLoop};
+pub(crate) use about::{Departure, HungHandler, RestartLoop, StallReport};
 pub use actors::ActorRow;
 pub use certificates::{CertificateReport, IssuedInfo, IssuerReport};
 pub use deadlocks::{Deadlock, deadlocks};

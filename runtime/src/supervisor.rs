@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::task::{self, Panic, Process};
+use crate::task::{self, Panic, Process, UserValue};
 
 #[cfg(feature = "telemetry")]
 pub(crate) use group::Member;
@@ -407,6 +407,12 @@ impl State {
             }
         }
     }
+}
+
+/// Marks a function that owns values of the program, such as a factory, which the supervisor must not drop itself.
+pub(crate) fn with_user_values(spawn: Spawn) -> Spawn {
+    let spawn = UserValue::new(spawn);
+    Box::new(move |supervisor| spawn(supervisor))
 }
 
 /// The id of an actor's run. It is text, because each further type of map adds hundreds of functions to the crate.

@@ -8,6 +8,7 @@ mod panic;
 mod process;
 #[cfg(not(feature = "testing"))]
 mod real_process;
+pub(crate) mod user_code;
 mod woken;
 
 use std::{
@@ -34,6 +35,7 @@ pub(crate) use panic::{OnPanic, Panic};
 pub(crate) use process::Process;
 #[cfg(not(feature = "testing"))]
 pub(crate) use real_process::Process;
+pub(crate) use user_code::UserValue;
 pub(crate) use woken::{when_woken, when_woken_or};
 
 /// A handle that aborts its task when dropped.
@@ -133,19 +135,31 @@ pub fn io_task<T: Send + 'static>(
     io(Box::pin(work))
 }
 
-/// Runs the loop of a session or a channel with the transport's I/O tasks, so that they pass data to each other
-/// without waking another thread. The calling task still owns the work.
+/// Runs the loop of a channel with the transport's I/O tasks, so that they pass data to each other without waking
+/// another thread. The calling task still owns the work. The work may call the program's code, because it runs on the
+/// program's workers, also if the node runtime awaits it.
 pub(crate) fn io<T: Send + 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
     // A single thread needs no scheduling, so each poll is spared the wrappers.
     if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::CurrentThread) {
         return work;
     }
+    let work = UserValue::new(work);
     Box::pin(async move { qmesh_transport::schedule(Box::pin(Process::current().run(work))).await })
 }
 
 /// Runs `work` to completion on tokio's blocking pool. The caller limits how many such jobs run at once.
 pub(crate) fn spawn_thread(work: impl FnOnce() + Send + 'static) {
-    drop(spawn_blocking(work));
+    drop(spawn_blocking(|| user_code::unrecorded(work)));
+}
+
+/// The number of tasks on the current runtime and on its node runtime, which this starts.
+#[cfg(feature = "testing")]
+pub(crate) fn alive_tasks() -> usize {
+    let count = |runtime: &Handle| runtime.metrics().num_alive_tasks();
+    match qmesh_transport::Runtimes::current().expect("the node runtime starts") {
+        Some(runtimes) => count(runtimes.program()) + count(runtimes.node()),
+        None => count(&Handle::current()),
+    }
 }
 
 /// Polls a future once, even if the task's cooperative budget is exhausted, so that the future has started

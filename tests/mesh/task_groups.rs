@@ -173,7 +173,7 @@ async fn the_panics_of_a_restricted_service_and_of_its_policy_quote_no_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_watchdog_thread_is_a_child_of_the_node() {
+async fn the_watchdog_is_a_child_of_the_node() {
     let mesh = qmesh_tests::TestMesh::new();
     let node = mesh.node("node-0").start().await.unwrap();
     let watchdog = row(&node, "io-watchdog").unwrap();

@@ -5,6 +5,7 @@
 mod child;
 mod kills;
 mod programs;
+mod stalls;
 mod turnover;
 
 /// The test program. [`qmesh_tests::ROLE`] selects what it does.

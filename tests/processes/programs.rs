@@ -5,5 +5,6 @@ mod endings;
 mod host;
 mod own_work;
 mod presets;
+mod probes;
 mod reload;
 mod settings;

@@ -26,6 +26,7 @@ mod tally;
 mod test_mesh;
 
 pub mod accounts;
+pub mod cruncher;
 pub mod gossip;
 pub mod shapes;
 pub mod spans;

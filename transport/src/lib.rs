@@ -59,7 +59,8 @@
 //! - `identity`: CAs, credentials, certificate verification, and issuing certificates to joining hosts.
 //! - `handshake`: mutual verification, and how a rejected side learns the reason.
 //! - `hosts`: resolves host names and races connection attempts.
-//! - `scheduler`: runs I/O tasks in FIFO order on a multi-threaded runtime, with a watchdog thread.
+//! - `scheduler`: runs I/O tasks in FIFO order on a multi-threaded runtime, and keeps sessions running while
+//!   its workers are blocked.
 //! - `tls`: mutual TLS 1.3, shared by all transports.
 //! - `sniff`: protocol detection on byte stream ports, including protocols that programs add.
 //! - `quic`: sessions over QUIC. The only module that uses quinn.
@@ -121,7 +122,9 @@ mod golden;
 pub use self::announced::dial_announced;
 /// Exported for the runtime.
 #[doc(hidden)]
-pub use self::scheduler::{is_scheduled, run_watchdog, schedule, yield_to_ready};
+pub use self::scheduler::{
+    Runtimes, Stall, is_scheduled, program_runtime, schedule, schedule_session, yield_to_ready,
+};
 #[cfg(all(unix, feature = "stdio"))]
 pub use self::stdio::StdioEndpoint;
 #[cfg(feature = "websocket")]

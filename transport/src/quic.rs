@@ -34,6 +34,8 @@ pub(crate) mod outsider;
 #[cfg(target_os = "linux")]
 mod packets;
 pub(crate) mod port;
+#[cfg(any(test, not(target_os = "linux")))]
+mod portable;
 mod punch;
 mod reason;
 mod runtime;

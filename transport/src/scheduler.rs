@@ -8,7 +8,11 @@
 //! I/O tasks therefore share one queue per runtime. A *runner*, an ordinary tokio task, polls them until the
 //! queue is empty. Further runners start only when the load or a slow task delays the queue. Application
 //! tasks stay with tokio's scheduler, and the [`watchdog`] keeps the queue moving while one of them blocks.
+//! If they block every worker, the [`node_runtime`] polls the tasks of sessions: see [`stall`].
 
+mod node_runtime;
+mod place;
+mod stall;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -19,7 +23,7 @@ use std::{
     collections::VecDeque,
     convert::Infallible,
     future::poll_fn,
-    mem,
+    io, mem,
     sync::{Arc, Weak},
     task::Poll,
     thread::{self, ThreadId},
@@ -30,13 +34,18 @@ use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
-    sync::oneshot,
+    sync::{Notify, oneshot, watch},
     task::{Id, coop, try_id, unconstrained, yield_now},
     time::Instant,
 };
+use tokio_util::sync::CancellationToken;
 
-use self::task::Task;
-pub use self::watchdog::run_watchdog;
+pub(crate) use self::place::{Place, Timer};
+use self::task::{Kind, Task};
+pub use self::{
+    node_runtime::{Runtimes, program_runtime},
+    stall::Stall,
+};
 
 /// How long a runner polls I/O tasks before it lets the application's tasks on its worker run.
 const TIME_SLICE: Duration = Duration::from_micros(200);
@@ -61,13 +70,24 @@ type Yielded = oneshot::Sender<Infallible>;
 
 /// The I/O tasks of one runtime.
 struct Scheduler {
+    /// The program's runtime.
     runtime: Handle,
+    node_runtime: Handle,
     queue: Mutex<Queue>,
+    /// Notified when a task is added to [`Queue::rescued`].
+    rescued_task: Notify,
+    latest_stall: watch::Sender<Option<Stall>>,
+    /// Cancelled when the program's runtime shuts down.
+    closed: CancellationToken,
 }
 
 #[derive(Default)]
 struct Queue {
     ready: VecDeque<Arc<Task>>,
+    /// During a stall, the session tasks that are ready.
+    rescued: Option<VecDeque<Arc<Task>>>,
+    /// All session tasks, and some that have ended.
+    sessions: Vec<Weak<Task>>,
     /// The tasks that continue in the next time slice.
     yielded: Vec<Yielded>,
     /// When each of the current time slices began.
@@ -92,9 +112,30 @@ struct Queue {
 /// # Panics
 /// If the work panics, or if there is no current runtime.
 pub async fn schedule<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
+    schedule_as(Kind::Channel, work).await
+}
+
+/// Like [`schedule`], for work that keeps a session alive. It continues during a [`Stall`], so it must call no code of
+/// the program, and its sockets and timers must follow it between the two runtimes.
+///
+/// # Panics
+/// If the work panics, or if there is no current runtime.
+pub async fn schedule_session<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
+    schedule_as(Kind::Session, work).await
+}
+
+fn schedule_as<T: Send + 'static>(kind: Kind, work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
     match Scheduler::current() {
-        Some(scheduler) => Box::pin(task::run(scheduler, work)).await,
-        None => work.await,
+        Ok(Some(scheduler)) => Box::pin(task::run(scheduler, kind, work)),
+        Ok(None) => work,
+        Err(error) => {
+            tracing::warn!(
+                target: "qmesh::transport",
+                %error,
+                "cannot start the node runtime, so a task that blocks its thread may stall sessions"
+            );
+            work
+        }
     }
 }
 
@@ -122,33 +163,42 @@ pub async fn yield_to_ready() {
 }
 
 impl Scheduler {
-    /// The scheduler of the current runtime, unless that runtime has a single thread.
-    fn current() -> Option<Arc<Self>> {
+    /// The scheduler of the current runtime, unless that runtime has a single thread. A program's runtime and its
+    /// node runtime have the same scheduler.
+    fn current() -> io::Result<Option<Arc<Self>>> {
         let runtime = Handle::current();
         if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
-            return None;
+            return Ok(None);
         }
+        let is_current = |one: &Arc<Self>| [one.runtime.id(), one.node_runtime.id()].contains(&runtime.id());
         let mut all = SCHEDULERS.lock();
-        let known = all.iter().filter_map(Weak::upgrade).find(|one| one.runtime.id() == runtime.id());
-        if known.is_some() {
-            return known;
+        if let Some(known) = all.iter().filter_map(Weak::upgrade).find(is_current) {
+            return Ok(Some(known));
         }
-        let scheduler = Arc::new(Self { runtime, queue: Mutex::default() });
+        let node_runtime = node_runtime::build(&runtime)?;
+        let scheduler = Arc::new(Self {
+            runtime,
+            node_runtime: node_runtime.handle().clone(),
+            queue: Mutex::default(),
+            rescued_task: Notify::new(),
+            latest_stall: watch::Sender::new(None),
+            closed: CancellationToken::new(),
+        });
         all.retain(|one| one.strong_count() > 0);
         all.push(Arc::downgrade(&scheduler));
-        if let Err(error) = watchdog::start(&scheduler) {
-            tracing::warn!(
-                target: "qmesh::transport",
-                %error,
-                "cannot start the watchdog thread, so a task that blocks its thread may stall sessions"
-            );
-        }
-        Some(scheduler)
+        drop(all);
+        watchdog::start(&scheduler);
+        node_runtime::end_with_program(node_runtime, Arc::clone(&scheduler));
+        Ok(Some(scheduler))
     }
 
     /// Queues a task, and starts a runner unless one will reach the task soon.
     fn push(self: Arc<Self>, task: Arc<Task>) {
         let mut queue = self.queue.lock();
+        if let Some(rescued) = queue.rescue_queue_for(&task) {
+            rescued.push_back(task);
+            return self.rescued_task.notify_one();
+        }
         queue.ready.push_back(task);
         if queue.requeued > 0 || queue.is_served() {
             return;
@@ -203,8 +253,14 @@ impl Scheduler {
             if queue.is_watched && task.mark_polled() {
                 queue.polled.push(Arc::clone(&task));
             }
-            let woken = MutexGuard::unlocked(&mut queue, || task.poll());
-            queue.ready.extend(woken);
+            if let Some(woken) = MutexGuard::unlocked(&mut queue, || task.poll()) {
+                if let Some(rescued) = queue.rescue_queue_for(&woken) {
+                    rescued.push_back(woken);
+                    self.rescued_task.notify_one();
+                } else {
+                    queue.ready.push_back(woken);
+                }
+            }
             YIELDED.with_borrow_mut(|yielded| queue.yielded.extend(yielded.iter_mut().flat_map(mem::take)));
             if !queue.ready.is_empty() && (!coop::has_budget_remaining() || began.elapsed() >= TIME_SLICE) {
                 break;
@@ -232,6 +288,19 @@ impl Queue {
 
     fn has_work(&self) -> bool {
         !self.ready.is_empty() || !self.yielded.is_empty()
+    }
+
+    fn rescue_queue_for(&mut self, task: &Task) -> Option<&mut VecDeque<Arc<Task>>> {
+        self.rescued.as_mut().filter(|_| task.kind == Kind::Session)
+    }
+
+    fn add_session(&mut self, task: &Arc<Task>) {
+        // Sweep only a full list, so that the cost per task is constant.
+        if self.sessions.len() == self.sessions.capacity() {
+            self.sessions.retain(|task| task.strong_count() > 0);
+            self.sessions.reserve(self.sessions.len());
+        }
+        self.sessions.push(Arc::downgrade(task));
     }
 }
 

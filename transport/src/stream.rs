@@ -30,6 +30,7 @@ mod scratch;
 mod sessions;
 mod side;
 mod tcp;
+mod tcp_stream;
 #[cfg(unix)]
 pub(crate) mod unix;
 #[cfg(unix)]

@@ -24,6 +24,7 @@ fn record(number: u8, (generation, version): (u64, u64), state: NodeState) -> Ar
         addresses: Vec::new(),
         zone: None,
         services: vec![chat],
+        is_stalled: false,
         unready: Vec::new(),
     })
 }

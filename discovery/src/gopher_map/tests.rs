@@ -28,6 +28,7 @@ fn announcement() -> Announcement {
         addresses: vec![Address::memory("lobby")],
         zone: None,
         services: Vec::new(),
+        is_stalled: false,
         unready: Vec::new(),
     }
 }

@@ -91,6 +91,7 @@ fn peers_record() -> &'static Sealed {
             addresses: vec![],
             zone: None,
             services: vec![],
+            is_stalled: false,
             unready: vec![],
         };
         Sealed::seal(peer(), order, &announcement).expect("the record is below the size limit")

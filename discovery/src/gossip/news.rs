@@ -125,6 +125,7 @@ mod tests {
             addresses: Vec::new(),
             zone: None,
             services: Vec::new(),
+            is_stalled: false,
             unready: Vec::new(),
         };
         let order = Order { incarnation: 1, generation: 1, version: 1 };

@@ -47,6 +47,7 @@ impl Fixture {
             addresses: Vec::new(),
             zone: None,
             services: Vec::new(),
+            is_stalled: false,
             unready: Vec::new(),
         };
         Sealed::seal(&self.credentials, Order { incarnation: 1, generation, version }, &announcement).unwrap()

@@ -97,6 +97,7 @@ impl Sealed {
             addresses: announcement.addresses.clone(),
             zone: announcement.zone.clone(),
             services: announcement.services.clone(),
+            is_stalled: announcement.is_stalled,
             unready: announcement.unready.clone(),
         };
         Ok(Self { text: BASE64_NOPAD.encode(&envelope.encode_to_vec()).into(), record: Arc::new(record) })
@@ -225,6 +226,7 @@ pub(super) fn node_record(peer: &PeerIdentity, record: wire::Record) -> Result<N
         addresses: sockets.map(|socket| Address::Unix(socket.path)).chain(others).collect(),
         zone: record.zone,
         services: record.services.into_iter().map(ServiceRecord::from).collect(),
+        is_stalled: record.is_stalled,
         unready: record.unready.into_iter().map(UnreadyService::from).collect(),
     })
 }
@@ -255,6 +257,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
         zone: announcement.zone.clone(),
         services: announcement.services.iter().cloned().map(wire::Service::from).collect(),
         sockets,
+        is_stalled: announcement.is_stalled,
         unready: announcement.unready.iter().cloned().map(wire::Unready::from).collect(),
         // 0.1.4 checks these four; remove with 0.1.6.
         accepts_succession: true,

@@ -28,6 +28,7 @@ fn announcement() -> Announcement {
             weight: 5,
             fingerprint: 7,
         }],
+        is_stalled: false,
         unready: Vec::new(),
     }
 }
@@ -66,14 +67,24 @@ fn a_record_matches_the_golden_vectors() {
     // The states in the order of their numbers: 1 starting, 2 ready, 3 draining, 4 gone.
     let states = [NodeState::Starting, NodeState::Ready, NodeState::Draining, NodeState::Gone];
     let states = states.map(|state| {
-        let announcement =
-            Announcement { state, addresses: vec![], zone: None, services: vec![], unready: vec![] };
+        let announcement = Announcement {
+            state,
+            addresses: vec![],
+            zone: None,
+            services: vec![],
+            is_stalled: false,
+            unready: vec![],
+        };
         let sealed = Sealed::seal(&credentials, ORDER, &announcement).unwrap();
         assert_eq!(open(&sealed.text, &credentials, now).unwrap().state, state);
         let envelope = BASE64_NOPAD.decode(sealed.text.as_bytes()).unwrap();
         let record = wire::Envelope::decode(&envelope[..]).unwrap().record;
         u8::try_from(wire::Record::decode(&record[..]).unwrap().state).unwrap()
     });
+    let stalled =
+        Sealed::seal(&credentials, ORDER, &Announcement { is_stalled: true, ..announcement() }).unwrap();
+    assert!(open(&stalled.text, &credentials, now).unwrap().is_stalled);
+    let stalled = wire::Envelope::decode(&BASE64_NOPAD.decode(stalled.text.as_bytes()).unwrap()[..]).unwrap();
     golden::compare(
         "record",
         [
@@ -85,6 +96,7 @@ fn a_record_matches_the_golden_vectors() {
             ("record_answers_roll_calls", last_fields[2..4].to_vec()),
             ("record_signs_rendezvous", last_fields[4..6].to_vec()),
             ("record_splits_keys", last_fields[6..].to_vec()),
+            ("record_is_stalled", stalled.record.strip_prefix(&written[..]).unwrap().to_vec()),
         ],
     );
 }
@@ -283,6 +295,7 @@ fn any_announcement() -> impl Strategy<Value = Announcement> {
         addresses,
         zone,
         services,
+        is_stalled: false,
         unready,
     })
 }

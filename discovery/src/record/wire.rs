@@ -43,6 +43,9 @@ pub(super) struct Record {
     /// Whether the node can place keys by the shares of a split.
     #[prost(bool, tag = "12")]
     pub(super) splits_keys: bool,
+    /// Whether the node's services cannot run at present.
+    #[prost(bool, tag = "13")]
+    pub(super) is_stalled: bool,
     #[prost(message, repeated, tag = "14")]
     pub(super) unready: Vec<Unready>,
 }

@@ -262,6 +262,7 @@ pub(crate) fn announcement(name: &str) -> Announcement {
         addresses: vec![Address::memory(name)],
         zone: None,
         services: vec![service("chat.Chat")],
+        is_stalled: false,
         unready: Vec::new(),
     }
 }

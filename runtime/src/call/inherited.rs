@@ -377,6 +377,11 @@ impl Inherited {
         })
     }
 
+    #[inline]
+    pub(crate) const fn handler(&self) -> Option<&Handler> {
+        self.current.handler.as_ref()
+    }
+
     /// Runs one poll of the handler. The handler has finished if the poll is ready or panics.
     #[inline]
     pub(crate) fn poll<E>(&mut self, poll: impl FnOnce() -> Poll<Result<(), E>>) -> Poll<Result<(), E>> {

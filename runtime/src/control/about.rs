@@ -94,6 +94,7 @@ impl NodeInner {
             unserved: unserved.keys().cloned().collect(),
             unserved_callers: unserved,
             hung: self.endpoints().iter().filter_map(|endpoint| endpoint.core.blocking.hung()).collect(),
+            stall: self.stall_report(),
             unsaved: self.unsaved(),
             failed_reloads: self.failed_reloads(),
             warnings: self.diagnostics().warnings.current(&self.limiters),

@@ -93,7 +93,8 @@ async fn collect_reports<S: Source>(source: &mut S) -> Result<MeshReports, S::Er
 /// Fetches the findings that services report themselves.
 async fn ask_services<S: Source>(source: &mut S, mesh_reports: &mut MeshReports) -> Result<(), S::Error> {
     let (mut calls, mut asked, mut shared) = (Vec::new(), Vec::new(), BTreeSet::new());
-    for (name, about) in &mesh_reports.by_node {
+    // The services of a stalled node cannot answer.
+    for (name, about) in mesh_reports.by_node.iter().filter(|(_, about)| about.stall.is_none()) {
         for inspected in about.inspected.iter().filter(|it| it.has_findings) {
             let (node, service, is_shared) =
                 (about.id.clone(), inspected.service.clone(), inspected.inspection.is_shared);

@@ -1,13 +1,13 @@
 //! Serves control queries from control clients and other nodes.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use qmesh_discovery::NodeRecord;
 use qmesh_transport::{CertificateRequest, ChannelWriter};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::{
     call::{Caller, Failure, Metadata, Reason},
@@ -28,12 +28,16 @@ use crate::{
     policy::{VERSION_KEY, canary::counts::StepReport, state::Transfer},
     report::Ended,
     supervisor::Work,
+    task,
     telemetry::Trace,
     wire::{
         link::Link,
         messages::{CallHead, PolicyStamp, Request, Response},
     },
 };
+
+/// How long after their own time limit the calls for a control client are dropped.
+const CALL_GRACE: Duration = Duration::from_secs(1);
 
 /// The control server of a node.
 #[derive(Debug)]
@@ -103,7 +107,9 @@ impl ControlHandler for ControlServer {
     }
 
     async fn relay(&self, node: &Arc<NodeInner>, link: &Arc<Link>) {
-        relay::run(node, link).await
+        let (node, link) = (Arc::clone(node), Arc::clone(link));
+        // Serving a call runs the program's code.
+        task::io(Box::pin(async move { relay::run(&node, &link).await })).await;
     }
 }
 
@@ -120,20 +126,34 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
             return describe::answer(node, &service, query::timeout(timeout_ms)).await;
         }
         Query::Call { service, method, arguments, timeout_ms, head, .. } => {
-            let timeout = Some(query::timeout(timeout_ms));
-            // The head carries the call's trace and keys. A head that cannot be decoded is ignored, like an
-            // unknown message.
-            let mut head = CallHead::decode(&head[..]).unwrap_or_default();
-            let (trace, key) = (Trace::take(&mut head), head.key.as_deref());
-            let idempotency_key = head.metadata.get(Metadata::IDEMPOTENCY_KEY).map(String::as_str);
-            let version = head.metadata.get(VERSION_KEY).map(String::as_str);
-            let call = JsonCall::new(&service, &method, &arguments);
-            let call = JsonCall { timeout, key, idempotency_key, version, ..call };
-            client::call_json(node, Some(control_client.clone()), call, trace).await.into()
+            let (caller, client) = (Arc::clone(node), control_client.clone());
+            let time_limit = query::timeout(timeout_ms);
+            let call = async move {
+                // The head carries the call's trace and keys. A head that cannot be decoded is ignored, like an
+                // unknown message.
+                let mut head = CallHead::decode(&head[..]).unwrap_or_default();
+                let (trace, key) = (Trace::take(&mut head), head.key.as_deref());
+                let idempotency_key = head.metadata.get(Metadata::IDEMPOTENCY_KEY).map(String::as_str);
+                let version = head.metadata.get(VERSION_KEY).map(String::as_str);
+                let call = JsonCall::new(&service, &method, &arguments);
+                let call = JsonCall { timeout: Some(time_limit), key, idempotency_key, version, ..call };
+                client::call_json(&caller, Some(client), call, trace).await.into()
+            };
+            call_on_workers(node, time_limit, Box::pin(call)).await
         }
-        Query::CallEach { calls, timeout_ms } => Answer::Each(
-            inspection::call_each(node, control_client, &calls, query::timeout(timeout_ms)).await,
-        ),
+        // These calls inspect services, so a diagnosis does not wait for the end of a stall.
+        Query::CallEach { calls, .. } if node.is_stalled() => {
+            let failure = Failure::not_sent(Reason::Unavailable, stalled(node));
+            Answer::Each(vec![Answer::Failed(failure); calls.len()])
+        }
+        Query::CallEach { calls, timeout_ms } => {
+            let (caller, client) = (Arc::clone(node), control_client.clone());
+            let time_limit = query::timeout(timeout_ms);
+            let calls = async move {
+                Answer::Each(inspection::call_each(&caller, &client, &calls, time_limit).await)
+            };
+            call_on_workers(node, time_limit, Box::pin(calls)).await
+        }
         Query::Revoke { list } => match node.adopt_list(&list) {
             Ok(()) => questions::answer(node, Query::Revocations).await,
             Err(error) => Answer::Failed(Failure::not_executed(Reason::BadArguments, error.to_string())),
@@ -155,4 +175,19 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
         local_query => questions::answer(node, local_query).await,
     };
     RawAnswer::of(&answer)
+}
+
+/// Makes calls on the program's workers, because a local one runs the program's code. During a stall, their own
+/// timers do not fire.
+async fn call_on_workers(
+    node: &NodeInner,
+    time_limit: Duration,
+    calls: BoxFuture<'static, Answer>,
+) -> Answer {
+    let answer = timeout(time_limit.saturating_add(CALL_GRACE), task::io(calls)).await;
+    answer.unwrap_or_else(|_late| Answer::Failed(Failure::unknown(Reason::DeadlineExceeded, stalled(node))))
+}
+
+fn stalled(node: &NodeInner) -> String {
+    format!("the program blocks all worker threads of {}", node.name())
 }

@@ -72,7 +72,9 @@ impl Node {
     #[cfg(all(unix, feature = "stdio"))]
     pub async fn start_child(&self, command: tokio::process::Command) -> Result<String, Failure> {
         let node = self.inner();
-        let greeted = node.dial_child(command).await;
+        let parent = std::sync::Arc::clone(node);
+        // The pipes belong to the runtime that creates them, and must work during a stall.
+        let greeted = node.own_executor().run(async move { parent.dial_child(command).await }).await;
         let greeted = greeted.map_err(|why| Failure::not_sent(Reason::Unreachable, why.to_string()))?;
         let name = greeted.name.clone();
         node.adopt_session(greeted).await;

@@ -26,16 +26,16 @@ use tower::Service;
 use crate::{
     call::{Caller, Cancel, Failure, Metadata, Outcome, Reason},
     layer::{CallLayer, Forward, Next, Request, Responding, Response},
-    task,
+    task::{self, UserValue},
 };
 
 /// The layers of a client and its clones, or of a service.
 pub(crate) struct Layers {
     side: LayerSide,
-    wrappers: Vec<Wrapper>,
+    wrappers: UserValue<Vec<Wrapper>>,
     /// A call holds this lock until the layers are ready and have accepted it. Other calls wait in arrival
     /// order.
-    stack: Mutex<Next>,
+    stack: UserValue<Mutex<Next>>,
     /// Set when a service starts.
     pub(crate) on_panic: Option<task::OnPanic>,
 }
@@ -93,10 +93,10 @@ pub(crate) trait LayeredAnswer: Send + 'static {
 impl Layers {
     /// Returns a new stack that has `layer` below the `existing` layers.
     pub(crate) fn with(existing: Option<&Self>, side: LayerSide, layer: impl CallLayer) -> Self {
-        let mut wrappers = existing.map_or_else(Vec::new, |existing| existing.wrappers.clone());
+        let mut wrappers = existing.map_or_else(Vec::new, |existing| existing.wrappers.to_vec());
         wrappers.push(Arc::new(move |next| layer.put_before(next)));
-        let stack = Mutex::new(build_stack(&wrappers));
-        Self { side, wrappers, stack, on_panic: None }
+        let stack = UserValue::new(Mutex::new(build_stack(&wrappers)));
+        Self { side, wrappers: UserValue::new(wrappers), stack, on_panic: None }
     }
 
     /// Sends a call through the layers, which run `forward` to make the actual call. Calls reach the layers

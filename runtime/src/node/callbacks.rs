@@ -14,8 +14,8 @@ use crate::{
     node::{NodeInner, ROOT, services::probe},
     random,
     service::{AnyServer, Endpoint, SpawnableService},
-    supervisor::{ActorKind, ChildSpec},
-    task,
+    supervisor::{ActorKind, ChildSpec, with_user_values},
+    task::{self, user_code},
 };
 
 /// Maximum callbacks per node, including closed callbacks with calls in flight. Starting another fails with
@@ -96,13 +96,15 @@ impl NodeInner {
         let (failed, node_name) = (Arc::clone(&callback), self.name().to_owned());
         let on_permanent_stop = move || {
             let detail = format!("the callback failed too often on {node_name} and is no longer restarted");
-            failed.end(Failure::not_executed(Reason::Stale, detail));
+            let failed = Arc::clone(&failed);
+            // This drops the arguments of the queued calls.
+            user_code::dispose(move || failed.end(Failure::not_executed(Reason::Stale, detail)));
         };
         let spec = ChildSpec {
             name: callback.actor_name(),
             kind: ActorKind::Callback,
             restart: Some(restart),
-            spawn,
+            spawn: with_user_values(spawn),
             on_failure: None,
             on_permanent_stop: Some(Box::new(on_permanent_stop)),
             probe: Some(probe(endpoint)),

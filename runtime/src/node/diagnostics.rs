@@ -59,4 +59,6 @@ pub(crate) struct Diagnostics {
     pub(crate) reloads: Reloads,
     pub(crate) budget_alarm: BudgetAlarm,
     pub(crate) warnings: Warnings,
+    /// When the stall began that the node reports now.
+    pub(crate) stalled_since: Mutex<Option<tokio::time::Instant>>,
 }

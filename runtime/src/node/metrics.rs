@@ -262,7 +262,11 @@ const OBSERVED: &[Observed] = &[
         "{task}",
         Gauge,
         "Live tasks of the tokio runtime that started the node.",
-        |node| unlabelled(node.runtime_metrics.num_alive_tasks() as u64),
+        |node| {
+            unlabelled(
+                node.runtime_metrics.iter().map(|runtime| runtime.num_alive_tasks() as u64).sum::<u64>(),
+            )
+        },
     ),
     observed("qmesh.traces.size", "By", Gauge, "Estimated memory of the retained traces.", |node| {
         unlabelled(node.telemetry().recorder().map_or(0, |recorder| recorder.retained_bytes() as u64))

@@ -247,7 +247,7 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
             // `looper` creates an actor that runs the connection loop, and creates a new loop on each
             // restart.
             let spawn = looper(executor, move || match node.upgrade() {
-                Some(node) => crate::task::io(Box::pin(connection::run(node, Arc::clone(&peer)))),
+                Some(node) => Box::pin(connection::run(node, Arc::clone(&peer))),
                 None => Box::pin(std::future::ready(Ok(()))),
             });
             let mut session = ChildSpec::permanent("session".to_owned(), ActorKind::Session, spawn);

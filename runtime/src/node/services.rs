@@ -35,8 +35,8 @@ use crate::{
         AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, StoreHealth,
         access::authorize::Policy,
     },
-    supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec, Notification, Tree},
-    task::Shards,
+    supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec, Notification, Tree, with_user_values},
+    task::{Executor, Shards, user_code},
     telemetry::{Telemetry, counters::Counters, history::History},
 };
 
@@ -290,7 +290,7 @@ impl NodeInner {
             name: format!("service/{name}"),
             kind: ActorKind::Service,
             restart: Some(restart),
-            spawn,
+            spawn: with_user_values(spawn),
             on_failure: Some(self.notification(&name, Self::note_failure)),
             on_permanent_stop: Some(self.notification(&name, Self::remove_failed_service)),
             probe: Some(probe(Arc::clone(&endpoint))),
@@ -384,7 +384,9 @@ impl NodeInner {
         // finds the endpoint in one of the two maps.
         self.services.given_up.insert(name.to_owned(), Arc::clone(&endpoint));
         self.services.withdraw(&endpoint);
-        endpoint.close(&format!("{name} failed too often on {} and is no longer restarted", self.name()));
+        let why = format!("{name} failed too often on {} and is no longer restarted", self.name());
+        // This drops the arguments of the queued calls.
+        user_code::dispose(move || endpoint.close(&why));
         self.announce_removal(name);
     }
 
@@ -509,6 +511,10 @@ impl Host for NodeInner {
 
     fn telemetry(&self) -> &Telemetry {
         Self::telemetry(self)
+    }
+
+    fn executor(&self) -> Executor {
+        Executor::of_program(self.runtimes())
     }
 
     fn shards(&self) -> &Shards {

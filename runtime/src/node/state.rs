@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use qmesh_discovery::{Directory, GopherMap, Snapshot};
-use qmesh_transport::{Address, Credentials, Issuer, NodeId};
+use qmesh_transport::{Address, Credentials, Issuer, NodeId, Runtimes};
 use tokio::{sync::mpsc, task::JoinHandle, time::Instant};
 
 use crate::{
@@ -44,7 +44,7 @@ use crate::{
         access::authorize::{NodeRules, Policy},
     },
     supervisor::{SupervisorRef, Tree},
-    task::{AwaitedTasks, ChangeSubscription, Changes, Process, Shards, Tasks},
+    task::{AwaitedTasks, ChangeSubscription, Changes, Executor, Process, Shards, Tasks, UserValue},
     telemetry::{Telemetry, counters::Counters, history::History},
     time::WallClock,
     wire::rank::LostDials,
@@ -98,6 +98,8 @@ pub(crate) struct Parts {
     pub(crate) tree: Arc<Tree>,
     pub(crate) events: Arc<EventLog>,
     pub(crate) peer_events: mpsc::Sender<PeerEvent>,
+    /// `None` on a single-threaded runtime.
+    pub(crate) runtimes: Option<Runtimes>,
     pub(crate) shards: Shards,
     /// The policies that apply to all services.
     pub(crate) policies: Vec<Policy>,
@@ -151,7 +153,7 @@ pub(crate) struct NodeFields {
     history: History,
     /// Kept here, because an exporter may read them from a thread outside the runtime.
     #[cfg(feature = "opentelemetry")]
-    pub(super) runtime_metrics: tokio::runtime::RuntimeMetrics,
+    pub(super) runtime_metrics: Vec<tokio::runtime::RuntimeMetrics>,
     drain: Arc<Drain>,
     /// How far the node's shutdown has progressed.
     pub(super) end: ShutdownProgress,
@@ -202,7 +204,7 @@ pub(crate) struct NodeFields {
     /// Application tasks that stop with the node.
     entrusted: AwaitedTasks,
     /// State that other crates attach to the node, one value per type.
-    pub(crate) extensions: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
+    pub(crate) extensions: UserValue<Mutex<Vec<Arc<dyn Any + Send + Sync>>>>,
     /// The simulated process of this node. Outside a simulation it has no effect.
     pub(crate) process: Process,
 }
@@ -213,10 +215,15 @@ impl NodeInner {
         let epochs = Mutex::new(Epochs::new(parts.credentials.id()));
         let drain = Arc::new(Drain::new(parts.credentials.name()));
         let on_panic = parts.tree.panics.recorder(parts.supervisor.path().to_owned());
-        let tasks = Arc::new(Tasks::new(on_panic, crate::task::Executor::Ambient));
+        let tasks = Arc::new(Tasks::new(on_panic, Executor::Ambient));
         Self::from(NodeFields {
             limiters: Limiters::new(&parts.config.limit_settings()),
             history: History::new(parts.clock.now_ms()),
+            #[cfg(feature = "opentelemetry")]
+            runtime_metrics: match &parts.runtimes {
+                Some(runtimes) => vec![runtimes.program().metrics(), runtimes.node().metrics()],
+                None => vec![tokio::runtime::Handle::current().metrics()],
+            },
             parts,
             sockets,
             peers: Peers::default(),
@@ -225,8 +232,6 @@ impl NodeInner {
             attachments: Attachments::default(),
             changes: Arc::default(),
             counters: Counters::default(),
-            #[cfg(feature = "opentelemetry")]
-            runtime_metrics: tokio::runtime::Handle::current().metrics(),
             drain,
             end: ShutdownProgress::default(),
             admissions: Admissions::default(),
@@ -254,7 +259,7 @@ impl NodeInner {
             policy_announced: Arc::default(),
             tasks,
             entrusted: AwaitedTasks::default(),
-            extensions: Mutex::default(),
+            extensions: UserValue::new(Mutex::default()),
             process: Process::current(),
         })
     }
@@ -334,6 +339,15 @@ impl NodeInner {
 
     pub(crate) fn counters(&self) -> &Counters {
         &self.counters
+    }
+
+    pub(crate) fn runtimes(&self) -> Option<&Runtimes> {
+        self.parts.runtimes.as_ref()
+    }
+
+    /// The executor for the node's own work.
+    pub(crate) fn own_executor(&self) -> Executor {
+        Executor::of_node(self.runtimes())
     }
 
     pub(crate) fn shards(&self) -> &Shards {

@@ -1,28 +1,29 @@
-//! Supervises a node's helper threads: the watchdog of the I/O tasks, and multicast DNS.
+//! Supervises a node's helpers: the watchdog for blocked workers, and the thread of multicast DNS.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use qmesh_discovery::SeedSource;
-use tokio::runtime::{Handle, RuntimeFlavor};
+use qmesh_transport::Runtimes;
 
 use crate::{
-    node::{NodeInner, ROOT},
+    node::{NodeInner, ROOT, stalls},
     supervisor::{ActorKind, ChildSpec, looper},
     task::{Executor, Panic},
 };
 
 #[derive(Clone)]
 enum HelperThread {
-    Watchdog,
+    Watchdog(Runtimes, Weak<NodeInner>),
     #[cfg(feature = "mdns")]
     Mdns(qmesh_discovery::Mdns),
 }
 
 /// Starts a child of the node for each thread.
 #[cfg_attr(not(feature = "mdns"), expect(unused_variables, reason = "only mDNS is a source with a thread"))]
-pub(crate) async fn supervise(node: &NodeInner, seeds: &[SeedSource]) -> Result<(), String> {
-    if Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread {
-        node.supervisor().start(HelperThread::Watchdog.child(node, "io-watchdog")).await?;
+pub(crate) async fn supervise(node: &Arc<NodeInner>, seeds: &[SeedSource]) -> Result<(), String> {
+    if let Some(runtimes) = node.runtimes() {
+        let watchdog = HelperThread::Watchdog(runtimes.clone(), Arc::downgrade(node));
+        node.supervisor().start(watchdog.child(node, "io-watchdog")).await?;
     }
     #[cfg(feature = "mdns")]
     for source in seeds {
@@ -59,7 +60,14 @@ impl HelperThread {
     /// Returns the message of the thread's panic, or why it cannot start.
     async fn run(self) -> Result<String, String> {
         match self {
-            Self::Watchdog => qmesh_transport::run_watchdog().await.map_err(|error| error.to_string()),
+            Self::Watchdog(runtimes, node) => {
+                let node = node.upgrade().ok_or("the node has stopped")?;
+                tokio::select! {
+                    biased;
+                    message = runtimes.run_watchdog() => Ok(message),
+                    never = stalls::run(&node, &runtimes) => match never {},
+                }
+            }
             #[cfg(feature = "mdns")]
             Self::Mdns(mdns) => {
                 mdns.run().await.map_err(|error| error.to_string())?;

@@ -9,11 +9,16 @@ use std::{
     sync::Arc,
 };
 
-use crate::node::{NodeInner, yields::Successors};
+use crate::{
+    node::{NodeInner, yields::Successors},
+    task::{UserValue, user_code},
+};
 
 impl NodeInner {
     /// See [`Context::yield_keys`](crate::Context::yield_keys).
     pub(crate) fn yield_keys(&self, service: &str, to: Successors) -> bool {
+        let to = UserValue::new(to);
+        let to: Successors = Arc::new(move |record| user_code::call(|| to(record)));
         let Some(successor) = self.successor(service, &to) else { return false };
         let is_new = self.yields().0.lock().insert(service.to_owned(), to).is_none();
         if is_new {

@@ -117,6 +117,9 @@ pub struct About {
     /// For each service with hanging handlers, the oldest one.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) hung: Vec<HungHandler>,
+    /// Set while the program blocks all worker threads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) stall: Option<StallReport>,
     /// The errors of the certificates, tokens and keys that the node cannot reload, by subject.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) failed_reloads: BTreeMap<String, String>,
@@ -237,6 +240,14 @@ pub(crate) struct HungHandler {
     pub(crate) has_started: bool,
     /// The number of other entities with a hanging handler.
     pub(crate) others: u64,
+}
+
+/// A time in which the program blocks all worker threads of a node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct StallReport {
+    pub(crate) for_ms: u64,
+    /// The methods that the threads are running, as `service/method`.
+    pub(crate) methods: Vec<String>,
 }
 
 /// An actor that is failing repeatedly.

@@ -125,6 +125,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         members::versions,
         unusable_stores::find,
         services::restart_loops,
+        services::stalls,
         services::hung,
         services::instances,
         services::unsaved,

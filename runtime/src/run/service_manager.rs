@@ -29,7 +29,9 @@ pub(super) enum State {
 /// Cancel safe.
 pub(super) async fn keep_notified(node: &Node) -> ! {
     if is_present() {
-        node.inner().tree().group("systemd").supervise(|| notify_while_alive(node)).await;
+        let (executor, group, node) =
+            (node.inner().own_executor(), node.inner().tree().group("systemd"), node.clone());
+        executor.run(async move { group.supervise(|| notify_while_alive(&node)).await }).await;
     }
     pending().await
 }
@@ -83,7 +85,8 @@ pub(super) fn notify(state: State) {
         State::Stopping => vec![NotifyState::Stopping],
         State::Alive => vec![NotifyState::Watchdog],
     };
-    if let Err(error) = sd_notify::notify(&messages) {
+    // The send blocks while the service manager does not read.
+    if let Err(error) = crate::task::user_code::call(|| sd_notify::notify(&messages)) {
         tracing::warn!(target: "qmesh::run", %error, ?state, "cannot notify the service manager");
     }
 }

@@ -1,9 +1,11 @@
 //! Exports the telemetry of this process, as configured by the `OTEL_*` variables and `--metrics`.
 
+use qmesh_transport::Runtimes;
 use tokio::{net::TcpListener, task::JoinSet};
 
 use crate::{
     run::{Probes, logs, parse::addresses::HttpAddress, problem::ProgramError},
+    task::Executor,
     telemetry::{Export, Telemetry},
 };
 
@@ -44,14 +46,16 @@ impl Exporting {
                 ProgramError::failed(format!("cannot listen on {address} for metrics: {error}"))
                     .hint("choose another address; --metrics 0 lets the system choose a port")
             };
-            let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+            // The port belongs to the node runtime, so that it answers while the program blocks its workers.
+            let executor = Executor::of_node(Runtimes::current().map_err(listen_error)?.as_ref());
+            let listener = executor.within(TcpListener::bind(address)).await.map_err(listen_error)?;
             bound = Some(HttpAddress(listener.local_addr().map_err(listen_error)?));
             let tasks = probes.port.clone();
             let for_limit = probes.clone();
             let limiter = move || for_limit.limiter();
-            server.spawn(
-                metrics.clone().serve_with_probes(listener, tasks, limiter, move |path| probes.check(path)),
-            );
+            let serving =
+                metrics.clone().serve_with_probes(listener, tasks, limiter, move |path| probes.check(path));
+            executor.enter(|| server.spawn(serving));
         }
         Ok(Self { export, server, address: bound })
     }

@@ -5,16 +5,18 @@ use std::{
     sync::Arc,
 };
 
+use crate::task::UserValue;
+
 /// At most one value of each type. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Dependencies(Arc<Vec<Arc<dyn Any + Send + Sync>>>);
+pub(super) struct Dependencies(Arc<Vec<UserValue<Arc<dyn Any + Send + Sync>>>>);
 
 impl Dependencies {
     /// Adds a value, in place of an earlier one of its type.
     pub(super) fn set<T: Any + Send + Sync>(&mut self, value: T) {
         let values = Arc::make_mut(&mut self.0);
         values.retain(|other| !other.is::<T>());
-        values.push(Arc::new(value));
+        values.push(UserValue::new(Arc::new(value)));
     }
 
     #[track_caller]

@@ -9,7 +9,7 @@ use crate::{
     policy::in_force::InForce,
     service::{Drain, KeyHost, ServiceCore, access::authorize::Policy},
     supervisor::Tree,
-    task::Shards,
+    task::{Executor, Shards},
     telemetry::{Telemetry, counters::Counters, history::History},
 };
 
@@ -37,6 +37,8 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     fn counters(&self) -> &Counters;
     fn history(&self) -> &History;
     fn telemetry(&self) -> &Telemetry;
+    /// The executor for services. Supervisors run elsewhere, so [`Executor::Ambient`] does not do for their children.
+    fn executor(&self) -> Executor;
     fn shards(&self) -> &Shards;
     fn drain(&self) -> &Arc<Drain>;
     /// Announces in the directory whether the service accepts calls.

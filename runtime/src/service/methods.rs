@@ -10,11 +10,18 @@ use crate::{
     call::{Failure, Method, Reason},
     codec::{BadArguments, CheckingGuard, Codec, FieldNames},
     service::{AnyCall, Ports, Responder, ServiceCore, contract::erased::Encoded},
+    task::user_code::{self, Entered},
 };
 
 impl ServiceCore {
     pub(crate) fn method_name(&self, method: usize) -> &'static str {
         self.methods.get(method).map_or("", |method| method.name)
+    }
+
+    /// Records that this thread runs the program's code for a call of this method.
+    #[inline]
+    pub(crate) fn enter_user_code(&self, method: usize) -> Option<Entered> {
+        Some(user_code::enter(self.service_address(), &self.methods.get(method)?.name))
     }
 
     /// As [`Contract::decode`](super::Contract::decode).
@@ -26,6 +33,7 @@ impl ServiceCore {
         arguments: &[u8],
         responder: impl FnOnce() -> Responder,
     ) -> Result<AnyCall, BadArguments> {
+        let _running = self.enter_user_code(method);
         let (_checked, mut responder) = (self.check_keys(codec), Some(responder));
         let responder = &mut || responder.take().expect("a call has one responder")();
         (self.contract.decode)(Encoded { methods: self.methods, method, codec, arguments }, responder)
@@ -53,6 +61,7 @@ impl ServiceCore {
         arguments: &[u8],
         decode: impl FnOnce(Encoded<'_>) -> Result<T, BadArguments>,
     ) -> Result<T, BadArguments> {
+        let _running = self.enter_user_code(method);
         let decode = || {
             let _checked = self.check_keys(codec);
             decode(Encoded { methods: self.methods, method, codec, arguments })
@@ -68,6 +77,7 @@ impl ServiceCore {
         arguments: &[u8],
         ports: &mut Ports,
     ) -> Result<AnyCall, BadArguments> {
+        let _running = self.enter_user_code(method);
         let _checked = self.check_keys(codec);
         (self.contract.decode_stream)(Encoded { methods: self.methods, method, codec, arguments }, ports)
     }

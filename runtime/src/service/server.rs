@@ -19,7 +19,7 @@ use crate::{
     report::inspected::{FINDINGS, INSPECT, Inspection},
     service::{
         AnyContract, Context, Described, Serve,
-        access::authorize::{Decision, Rules},
+        access::authorize::{self, Decision, Rules},
         actor::factory::{Factory, FactoryResult, StateDefinition},
         host::Host,
         job::{Job, NamedJob},
@@ -343,7 +343,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// CLI clients of the drained node keep reaching this instance, so that it can serve or redirect them.
     #[must_use]
     pub fn hands_over(mut self, remaining: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
-        let added = HandOver(Box::new(remaining));
+        let added = HandOver::new(Box::new(remaining));
         self.settings.hand_over =
             self.settings.hand_over.take().into_iter().chain([added]).reduce(HandOver::and);
         self
@@ -518,7 +518,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         mut self,
         policy: impl Fn(&Caller, &str, &str) -> Decision + Send + Sync + 'static,
     ) -> Self {
-        self.settings.policies.push(Arc::new(policy));
+        self.settings.policies.push(authorize::user_policy(policy));
         self
     }
 

@@ -1,4 +1,5 @@
-//! Executors for a node's tasks: the runtime that spawned them, or one of the node's shards.
+//! Executors for a node's tasks: the runtime that spawned them, the program's runtime, the node runtime, or one of
+//! the node's shards.
 //!
 //! A shard is a thread with a single-threaded runtime. All tasks of a session stay on one shard: quinn's
 //! driver, the session's loop, its channels' loops, and services that opt in. Messages between these tasks
@@ -14,6 +15,7 @@ use std::{
 };
 
 use futures_util::future::{Either, join_all};
+use qmesh_transport::Runtimes;
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     task::JoinHandle,
@@ -33,7 +35,7 @@ pub(crate) enum Executor {
     /// The runtime that is current when the task is started.
     #[default]
     Ambient,
-    Shard(Handle),
+    Runtime(Handle),
 }
 
 /// The shards of a node. When this value is dropped, the sessions on the shards still close gracefully.
@@ -71,7 +73,25 @@ impl Executor {
     /// # Panics
     /// If there is no current runtime.
     pub(crate) fn current() -> Self {
-        Self::Shard(Handle::current())
+        Self::Runtime(Handle::current())
+    }
+
+    /// The executor for the program's code. Without `runtimes`, a single thread runs everything.
+    pub(crate) fn of_program(runtimes: Option<&Runtimes>) -> Self {
+        runtimes.map_or_default(|runtimes| Self::Runtime(runtimes.program().clone()))
+    }
+
+    /// The executor for the node's own work, which the program's code cannot delay.
+    pub(crate) fn of_node(runtimes: Option<&Runtimes>) -> Self {
+        runtimes.map_or_default(|runtimes| Self::Runtime(runtimes.node().clone()))
+    }
+
+    /// This executor if it names a runtime, and otherwise `other`.
+    pub(crate) fn or(self, other: Self) -> Self {
+        match self {
+            Self::Ambient => other,
+            Self::Runtime(_) => self,
+        }
     }
 
     /// Spawns `work` on this executor.
@@ -82,22 +102,22 @@ impl Executor {
     ) -> JoinHandle<T> {
         match self {
             Self::Ambient => tokio::spawn(work),
-            Self::Shard(shard) => shard.spawn(work),
+            Self::Runtime(runtime) => runtime.spawn(work),
         }
     }
 
     /// Runs `work` to completion on this executor. Dropping the returned future drops the work. Never
-    /// resolves if the shard stops first.
+    /// resolves if the runtime stops first.
     ///
     /// # Panics
     /// If the work panics.
     pub(crate) async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
-        let Self::Shard(_) = self else { return work.await };
+        let Self::Runtime(_) = self else { return work.await };
         match AbortOnDropHandle::new(self.start(work)).await {
             Ok(done) => done,
             Err(error) => match error.try_into_panic() {
                 Ok(panic) => resume_unwind(panic),
-                Err(_shard_ended) => std::future::pending().await,
+                Err(_runtime_ended) => std::future::pending().await,
             },
         }
     }
@@ -106,7 +126,7 @@ impl Executor {
     pub(crate) fn within<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         match self {
             Self::Ambient => Either::Left(work),
-            Self::Shard(shard) => Either::Right(TokioContext::new(work, shard.clone())),
+            Self::Runtime(runtime) => Either::Right(TokioContext::new(work, runtime.clone())),
         }
     }
 
@@ -114,8 +134,8 @@ impl Executor {
     pub(crate) fn enter<T>(&self, make: impl FnOnce() -> T) -> T {
         match self {
             Self::Ambient => make(),
-            Self::Shard(shard) => {
-                let _entered = shard.enter();
+            Self::Runtime(runtime) => {
+                let _entered = runtime.enter();
                 make()
             }
         }
@@ -132,7 +152,7 @@ impl Shards {
         let mut shards = Self::default();
         for number in 0..count {
             let runtime = Builder::new_current_thread().enable_all().build()?;
-            let executor = Executor::Shard(runtime.handle().clone());
+            let executor = Executor::Runtime(runtime.handle().clone());
             let runtime = ShardRuntime(Some(runtime));
             let (dropped, end) = (shards.dropped.clone(), shards.end.clone());
             let thread_exited = CancellationToken::new();

@@ -38,6 +38,7 @@ use series::{SeriesName, SeriesTable};
 use crate::{
     events::EventLog,
     report::history::{HistoryQuery, NodeHistory, SLOT_MS, SLOTS, Side},
+    task::{UserValue, user_code},
     telemetry::{MethodName, text::truncated},
     time::duration::millis,
 };
@@ -105,7 +106,8 @@ impl History {
     }
 
     pub(crate) fn add_source(&self, source: BacklogSource) {
-        self.sources.lock().push(source);
+        let source = UserValue::new(source);
+        self.sources.lock().push(Arc::new(move || user_code::call(&**source)));
     }
 
     /// Marks a change of the directory. `since` is the incarnation of this node.

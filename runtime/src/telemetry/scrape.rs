@@ -1,6 +1,6 @@
 //! `/metrics`: the metrics as text over HTTP, for Prometheus.
 
-use std::future::ready;
+use std::sync::Arc;
 
 use http_body_util::Full;
 use hyper::{
@@ -11,11 +11,15 @@ use hyper::{
 use opentelemetry_prometheus::PrometheusExporter;
 use opentelemetry_sdk::error::OTelSdkError;
 use prometheus::{Encoder as _, Registry, TextEncoder};
-use tokio::net::TcpListener;
+use tokio::{
+    net::TcpListener,
+    sync::{Semaphore, oneshot},
+};
 
 use crate::{
     http,
     limit::{Limit, Limiter},
+    task,
 };
 
 /// The metrics of a process, for Prometheus.
@@ -66,13 +70,34 @@ impl Metrics {
         node_limiter: impl Fn() -> Option<Limiter> + Sync,
         probe: impl Fn(&str) -> Option<bool> + Sync,
     ) {
-        let respond = |request: Request<Incoming>| ready(self.respond(&request, probe(request.uri().path())));
+        let scrapes = Arc::new(Semaphore::new(1));
+        let respond = |request: Request<Incoming>| {
+            let probed = probe(request.uri().path());
+            self.respond(request, probed, &scrapes)
+        };
         let default = Limiter::new(Limit::MetricsConnections, None);
         let limiter = || node_limiter().unwrap_or_else(|| default.clone());
         http::serve(&listener, limiter, &tasks, respond).await;
     }
 
-    fn respond(&self, request: &Request<Incoming>, probed: Option<bool>) -> Response<Full<Bytes>> {
+    /// Reads the metrics on another thread, because the program's observers may block, and probes must not wait.
+    async fn scrape(&self, scrapes: &Arc<Semaphore>) -> Result<String, Unreadable> {
+        let turn = Arc::clone(scrapes).acquire_owned().await;
+        let (metrics, (sender, text)) = (self.clone(), oneshot::channel());
+        task::spawn_thread(move || {
+            let _turn = turn;
+            // The scraper may have gone.
+            drop(sender.send(metrics.text()));
+        });
+        text.await.unwrap_or_else(|_dropped| Err(Unreadable("an observer panicked".to_owned())))
+    }
+
+    async fn respond(
+        &self,
+        request: Request<Incoming>,
+        probed: Option<bool>,
+        scrapes: &Arc<Semaphore>,
+    ) -> Response<Full<Bytes>> {
         let is_metrics = request.uri().path() == "/metrics";
         let (status, text) = match probed {
             None if !is_metrics => (StatusCode::NOT_FOUND, "see /metrics\n".to_owned()),
@@ -82,7 +107,7 @@ impl Metrics {
             Some(true) => (StatusCode::OK, "ok\n".to_owned()),
             // The port has no authentication, so the reason is left out.
             Some(false) => (StatusCode::SERVICE_UNAVAILABLE, "`qmesh health` gives the reason\n".to_owned()),
-            None => match self.text() {
+            None => match self.scrape(scrapes).await {
                 Ok(text) => (StatusCode::OK, text),
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
             },

@@ -113,7 +113,7 @@ impl MeshBuilder {
     /// than 64 nodes.
     pub async fn build(self) -> Mesh {
         assert!(self.nodes <= 64, "a test mesh has at most 64 nodes");
-        let tasks_before = tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        let tasks_before = crate::task::alive_tasks();
         let log = Log::current();
         log.note(format!("mesh of {} nodes, seed {}", self.nodes, self.seed));
         self.ledger.attach_log(&log);

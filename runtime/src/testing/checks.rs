@@ -107,7 +107,7 @@ impl Mesh {
         if one_way.accepted != one_way.handled + one_way.refused + one_way.unknown + one_way.lost {
             violations.push(format!("one-way sends do not add up: {one_way:?}"));
         }
-        let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+        let alive = task::alive_tasks;
         if !wait_until(SETTLE_TIMEOUT, || alive() <= self.tasks_before).await {
             violations.push(format!(
                 "{} tasks are still running, but {} were running before the mesh started",

@@ -167,6 +167,7 @@ fn announcement(name: &str) -> Announcement {
         addresses: vec![Address::memory(name)],
         zone: None,
         services: vec![service],
+        is_stalled: false,
         unready: Vec::new(),
     }
 }

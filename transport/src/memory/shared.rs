@@ -1,15 +1,26 @@
 //! The shared network state: one lock, and one driver task that runs while timers are pending.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, LazyLock},
+};
 
 use parking_lot::Mutex;
 use tokio::{
-    runtime::Handle,
+    runtime::{Builder, Handle, Runtime, RuntimeFlavor},
     sync::Notify,
     time::{Instant, sleep_until},
 };
 
 use super::network::Network;
+
+/// Runs the drivers in place of multi-threaded runtimes. Like a real network, a driver then continues while the
+/// threads of a node are blocked.
+static DRIVERS: LazyLock<Runtime> = LazyLock::new(|| {
+    let runtime =
+        Builder::new_multi_thread().worker_threads(1).thread_name("qmesh-memory").enable_time().build();
+    runtime.expect("a runtime without I/O needs no descriptors")
+});
 
 /// The state that all handles of a network share.
 #[derive(Clone)]
@@ -96,6 +107,8 @@ impl fmt::Debug for Shared {
 
 /// Spawns the network's only task, which exits when no timers are pending.
 fn spawn(runtime: &Handle, driver: Driver) {
+    let is_multi_threaded = runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+    let runtime = if is_multi_threaded { DRIVERS.handle() } else { runtime };
     runtime.spawn(driver.run());
 }
 

@@ -223,11 +223,7 @@ fn register(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     if tokio::runtime::Handle::try_current().is_err() {
         return Err(io::Error::other("bind needs a running tokio runtime"));
     }
-    #[cfg(target_os = "linux")]
-    let socket = Arc::new(super::packets::PacketSocket::new(socket)?);
-    #[cfg(not(target_os = "linux"))]
-    let socket = quinn::Runtime::wrap_udp_socket(&super::runtime::ScheduledRuntime, socket)?;
-    Ok(socket)
+    quinn::Runtime::wrap_udp_socket(&super::runtime::ScheduledRuntime, socket)
 }
 
 // === settings of the socket's two roles ===

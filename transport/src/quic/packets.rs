@@ -32,6 +32,8 @@ use tokio::{
     time::sleep,
 };
 
+use crate::scheduler::Place;
+
 /// How long senders back off if write readiness cannot be monitored.
 const FALLBACK_DELAY: Duration = Duration::from_millis(1);
 
@@ -42,8 +44,9 @@ const FEW_BUFFERS: usize = 3;
 /// The UDP socket that quinn uses.
 #[derive(Debug)]
 pub(super) struct PacketSocket {
-    /// Registered for read readiness only.
-    socket: AsyncFd<UdpSocket>,
+    socket: Arc<UdpSocket>,
+    /// The registration for read readiness. `None` until the next read.
+    reading: Mutex<(Place, Option<AsyncFd<Arc<UdpSocket>>>)>,
     state: UdpSocketState,
     /// Whether the last read returned more than one packet.
     is_busy: AtomicBool,
@@ -61,7 +64,11 @@ struct SendBuffer {
 
 /// Resolves when the buffer has capacity. Every waiting connection polls this shared future, so a connection
 /// that closes does not stall the others.
-type WritableWait = Shared<BoxFuture<'static, ()>>;
+#[derive(Clone, Debug)]
+struct WritableWait {
+    writable: Shared<BoxFuture<'static, ()>>,
+    place: Place,
+}
 
 /// Notifies one connection when it can send.
 #[derive(Debug)]
@@ -76,8 +83,10 @@ impl PacketSocket {
         // Creating the state also makes the socket non-blocking.
         let state = UdpSocketState::new((&socket).into())?;
         let buffer = Arc::new(SendBuffer::of(&socket)?);
+        let socket = Arc::new(socket);
         Ok(Self {
-            socket: register(socket, Interest::READABLE)?,
+            reading: Mutex::new((Place::current(), Some(register(Arc::clone(&socket), Interest::READABLE)?))),
+            socket,
             state,
             is_busy: AtomicBool::new(false),
             buffer,
@@ -92,7 +101,7 @@ impl AsyncUdpSocket for PacketSocket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // A full buffer is the only error that `send` reports. QUIC treats all others as lost packets.
-        self.state.send(self.socket.get_ref().into(), transmit).inspect_err(|_full| self.buffer.mark_full())
+        self.state.send((&*self.socket).into(), transmit).inspect_err(|_full| self.buffer.mark_full())
     }
 
     fn poll_recv(
@@ -102,9 +111,17 @@ impl AsyncUdpSocket for PacketSocket {
         metadata: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let offered = buffers.len().min(if self.is_busy.load(Relaxed) { BATCH_SIZE } else { FEW_BUFFERS });
+        let (place, reading) = &mut *self.reading.lock();
+        if place.follow() {
+            *reading = None;
+        }
+        let reading = match reading {
+            Some(reading) => reading,
+            None => reading.insert(register(Arc::clone(&self.socket), Interest::READABLE)?),
+        };
         loop {
-            let mut readiness = ready!(self.socket.poll_read_ready(cx))?;
-            match self.state.recv(self.socket.get_ref().into(), &mut buffers[..offered], metadata) {
+            let mut readiness = ready!(reading.poll_read_ready(cx))?;
+            match self.state.recv((&*self.socket).into(), &mut buffers[..offered], metadata) {
                 Ok(count) => {
                     self.is_busy.store(count > 1, Relaxed);
                     if count < offered {
@@ -125,7 +142,7 @@ impl AsyncUdpSocket for PacketSocket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.socket.get_ref().local_addr()
+        self.socket.local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
@@ -158,19 +175,23 @@ impl SendBuffer {
     #[cold]
     fn mark_full(&self) {
         let mut wait = self.wait.lock();
-        if wait.as_ref().is_none_or(is_resolved) {
-            *wait = Some(wait_until_writable(Arc::clone(&self.duplicate)).boxed().shared());
+        if wait.as_ref().is_none_or(WritableWait::is_over) {
+            let writable = wait_until_writable(Arc::clone(&self.duplicate)).boxed().shared();
+            *wait = Some(WritableWait { writable, place: Place::current() });
         }
     }
 
     /// Returns the future to wait on, if the buffer is full.
     fn wait(&self) -> Option<WritableWait> {
-        self.wait.lock().as_ref().filter(|wait| !is_resolved(wait)).cloned()
+        self.wait.lock().as_ref().filter(|wait| !wait.is_over()).cloned()
     }
 }
 
-fn is_resolved(wait: &WritableWait) -> bool {
-    wait.peek().is_some()
+impl WritableWait {
+    /// A wait on the other runtime counts as over, so that the next send starts one on this runtime.
+    fn is_over(&self) -> bool {
+        self.writable.peek().is_some() || self.place != Place::current()
+    }
 }
 
 async fn wait_until_writable(socket: Arc<OwnedFd>) {
@@ -186,11 +207,11 @@ async fn wait_until_writable(socket: Arc<OwnedFd>) {
 impl UdpPoller for WritablePoller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self { buffer, wait } = self.get_mut();
-        if wait.is_none() {
+        if wait.as_ref().is_none_or(WritableWait::is_over) {
             *wait = buffer.wait();
         }
-        if let Some(writability) = wait {
-            ready!(writability.poll_unpin(cx));
+        if let Some(WritableWait { writable, .. }) = wait {
+            ready!(writable.poll_unpin(cx));
             *wait = None;
         }
         Poll::Ready(Ok(()))

@@ -25,7 +25,16 @@ const POLLING: u8 = 2;
 /// The owner has dropped the task.
 const CANCELLED: u8 = 4;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// The task calls no code of the program, and continues during a stall.
+    Session,
+    /// The task runs only on the program's workers.
+    Channel,
+}
+
 pub(super) struct Task {
+    pub(super) kind: Kind,
     scheduler: Weak<Scheduler>,
     state: AtomicU8,
     /// Whether the task was polled since the watchdog's last check.
@@ -39,15 +48,23 @@ struct Owner(Arc<Task>);
 
 /// Runs `work` on `scheduler`. The tokio task that awaits this owns the work, so aborting that task or
 /// shutting down its runtime drops the work, as it would without the scheduler.
-pub(super) async fn run<T: Send + 'static>(scheduler: Arc<Scheduler>, work: BoxFuture<'static, T>) -> T {
+pub(super) async fn run<T: Send + 'static>(
+    scheduler: Arc<Scheduler>,
+    kind: Kind,
+    work: BoxFuture<'static, T>,
+) -> T {
     let (done, result) = oneshot::channel();
     let work = AssertUnwindSafe(work).catch_unwind().map(|result| drop(done.send(result)));
     let owner = Owner(Arc::new(Task {
+        kind,
         scheduler: Arc::downgrade(&scheduler),
         state: AtomicU8::new(0),
         was_polled: AtomicBool::new(false),
         work: Mutex::new(Some(Box::pin(work))),
     }));
+    if kind == Kind::Session {
+        scheduler.queue.lock().add_session(&owner.0);
+    }
     owner.0.wake_by_ref();
     match result.await {
         Ok(Ok(output)) => output,

@@ -153,12 +153,13 @@ fn a_yielded_task_continues_although_the_next_task_blocks_its_runner() {
 #[test]
 fn a_panic_of_the_watchdog_reaches_all_supervisors_and_they_restart_it() {
     runtime(2).block_on(async {
-        let scheduler = Scheduler::current().unwrap();
+        let (scheduler, runtimes) =
+            (Scheduler::current().unwrap().unwrap(), Runtimes::current().unwrap().unwrap());
         for _ in 0..2 {
             let inject = async { scheduler.queue.lock().breaks_watchdog = true };
-            let all = futures_util::future::join3(run_watchdog(), run_watchdog(), inject);
+            let all = futures_util::future::join3(runtimes.run_watchdog(), runtimes.run_watchdog(), inject);
             let (first, second, ()) = tokio::time::timeout(STALLED, all).await.unwrap();
-            assert_eq!([first.unwrap(), second.unwrap()], ["injected by a test"; 2]);
+            assert_eq!([first, second], ["injected by a test"; 2]);
         }
     });
 }
@@ -178,4 +179,70 @@ fn a_worker_that_blocks_after_an_idle_period_stalls_no_task() {
         report.send(()).unwrap();
     });
     assert_eq!(runtime.block_on(blocker).unwrap(), Ok(()));
+}
+
+/// Blocks the only worker of a runtime, until the returned sender is dropped.
+fn block_worker(runtime: &Runtime) -> mpsc::SyncSender<()> {
+    let ((release, released), (report, is_blocked)) = (mpsc::sync_channel(1), mpsc::sync_channel(1));
+    runtime.spawn(async move {
+        report.send(()).unwrap();
+        released.recv_timeout(STALLED)
+    });
+    is_blocked.recv().unwrap();
+    release
+}
+
+fn runtimes_of(runtime: &Runtime) -> Runtimes {
+    let _entered = runtime.enter();
+    Runtimes::current().unwrap().unwrap()
+}
+
+#[test]
+fn a_session_task_and_its_timer_move_to_the_node_runtime_for_a_stall() {
+    let runtime = runtime(1);
+    let (report, places) = mpsc::sync_channel(1);
+    runtime.spawn(schedule_session(Box::pin(async move {
+        let mut timer = Timer::at(Instant::now());
+        while report.try_send(Place::current()) != Err(mpsc::TrySendError::Disconnected(Place::current())) {
+            timer.reset(Instant::now() + Duration::from_millis(5));
+            poll_fn(|cx| timer.poll(cx)).await;
+        }
+    })));
+    let wait_for = |place| {
+        let end = Instant::now() + STALLED / 4;
+        let mut all = std::iter::repeat_with(|| places.recv_timeout(STALLED / 4).unwrap());
+        // The timer fires there too, so there are further reports.
+        for _ in 0..3 {
+            assert_eq!(all.find(|it| *it == place || Instant::now() > end), Some(place));
+        }
+    };
+    for _ in 0..2 {
+        wait_for(Place::Program);
+        let _blocked = block_worker(&runtime);
+        wait_for(Place::Node);
+    }
+}
+
+#[test]
+fn a_channel_task_waits_for_the_end_of_a_stall() {
+    let runtime = runtime(1);
+    let (runtimes, blocked) = (runtimes_of(&runtime), block_worker(&runtime));
+    let task = runtimes.node().spawn(schedule(Box::pin(async { Place::current() })));
+    let stall = runtimes.node().block_on(runtimes.stall());
+    assert!(runtimes.node().block_on(stall.outlasts(Duration::from_millis(200))) && !task.is_finished());
+    drop(blocked);
+    stall.block_until_end();
+    assert_eq!(runtime.block_on(task).unwrap(), Place::Program);
+}
+
+#[test]
+fn the_tasks_of_the_node_runtime_are_gone_when_the_programs_runtime_is() {
+    let runtime = runtime(1);
+    let (alive, watched) = mpsc::sync_channel::<()>(1);
+    runtimes_of(&runtime).node().spawn(async move {
+        let _alive = alive;
+        pending::<()>().await;
+    });
+    drop(runtime);
+    assert_eq!(watched.try_recv(), Err(mpsc::TryRecvError::Disconnected));
 }

@@ -1,20 +1,14 @@
-//! A thread that keeps I/O tasks running while an application task blocks a worker.
+//! A task on the node runtime that keeps I/O tasks running while an application task blocks a worker.
 //!
 //! A blocked worker stalls more than its own task. Other workers cannot steal the task that it woke last or
 //! the tasks that yielded on it. If they are all asleep, none of them polls for I/O or timers either.
 
-use std::{
-    io,
-    panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Weak},
-    task::Wake as _,
-    thread,
-    time::Duration,
-};
+use std::{panic::AssertUnwindSafe, sync::Arc, task::Wake as _, time::Duration};
 
-use tokio::{runtime::RuntimeMetrics, sync::oneshot};
+use futures_util::FutureExt as _;
+use tokio::{runtime::RuntimeMetrics, sync::oneshot, time::sleep};
 
-use super::{Scheduler, task::Task};
+use super::{Scheduler, stall, task::Task};
 use crate::panic_message;
 
 /// How often the watchdog checks for a blocked worker. Sessions continue after at most twice this time.
@@ -33,39 +27,27 @@ struct Progress {
     busy: Duration,
 }
 
-/// Starts the watchdog of the current runtime unless it is running, and returns the message of the panic that ends it.
-/// Dropping the future leaves the thread to the runtime's other I/O tasks.
-///
-/// # Errors
-/// The thread cannot start, or the runtime has a single thread.
-pub async fn run_watchdog() -> io::Result<String> {
-    let scheduler = Scheduler::current().ok_or(io::ErrorKind::Unsupported)?;
+/// Starts the watchdog unless it is running, and returns the message of the panic that ends it.
+pub(super) async fn supervise(scheduler: &Arc<Scheduler>) -> String {
     let (supervisor, panicked) = oneshot::channel();
     {
         let mut queue = scheduler.queue.lock();
         queue.supervisors.retain(|earlier| !earlier.is_closed());
         queue.supervisors.push(supervisor);
     }
-    start(&scheduler)?;
-    panicked.await.map_err(io::Error::other)
+    start(scheduler);
+    panicked.await.expect("the scheduler keeps the sender until it has a message")
 }
 
-/// Starts the thread unless it is running. It exits after the scheduler's last task.
-pub(super) fn start(scheduler: &Arc<Scheduler>) -> io::Result<()> {
-    let mut queue = scheduler.queue.lock();
-    if !queue.is_watched {
-        let scheduler = Arc::downgrade(scheduler);
-        thread::Builder::new()
-            .name("qmesh-watchdog".to_owned())
-            .spawn(move || watch_or_report(&scheduler))?;
-        queue.is_watched = true;
+/// Starts the watchdog unless it is running.
+pub(super) fn start(scheduler: &Arc<Scheduler>) {
+    if !std::mem::replace(&mut scheduler.queue.lock().is_watched, true) {
+        drop(scheduler.node_runtime.spawn(watch_or_report(Arc::clone(scheduler))));
     }
-    Ok(())
 }
 
-fn watch_or_report(scheduler: &Weak<Scheduler>) {
-    let Err(payload) = catch_unwind(AssertUnwindSafe(|| watch(scheduler))) else { return };
-    let Some(scheduler) = scheduler.upgrade() else { return };
+async fn watch_or_report(scheduler: Arc<Scheduler>) {
+    let Err(payload) = AssertUnwindSafe(watch(&scheduler)).catch_unwind().await;
     let mut queue = scheduler.queue.lock();
     queue.is_watched = false;
     let supervisors = std::mem::take(&mut queue.supervisors);
@@ -76,19 +58,19 @@ fn watch_or_report(scheduler: &Weak<Scheduler>) {
     }
 }
 
-fn watch(scheduler: &Weak<Scheduler>) {
+async fn watch(scheduler: &Arc<Scheduler>) -> ! {
     let (mut before, mut polled_before) = (Vec::new(), Vec::<Arc<Task>>::new());
     let mut parked_checks = 0_u32;
     loop {
         let was_idle = parked_checks >= IDLE_AFTER_CHECKS;
-        thread::sleep(if was_idle { IDLE_CHECK_EVERY } else { CHECK_EVERY });
-        let Some(scheduler) = scheduler.upgrade() else { return };
+        sleep(if was_idle { IDLE_CHECK_EVERY } else { CHECK_EVERY }).await;
         let now = Progress::of_workers(&scheduler.runtime.metrics());
-        let mut queue = scheduler.queue.lock();
-        #[cfg(test)]
-        assert!(!std::mem::take(&mut queue.breaks_watchdog), "injected by a test");
-        let (polled, is_stuck) = (std::mem::take(&mut queue.polled), queue.has_work() && !queue.is_served());
-        drop(queue);
+        let (polled, is_stuck) = {
+            let mut queue = scheduler.queue.lock();
+            #[cfg(test)]
+            assert!(!std::mem::take(&mut queue.breaks_watchdog), "injected by a test");
+            (std::mem::take(&mut queue.polled), queue.has_work() && !queue.is_served())
+        };
         polled.iter().for_each(|task| task.forget_polled());
         let is_running = now.iter().any(|worker| !worker.is_parked);
         parked_checks = if is_running { 0 } else { parked_checks.saturating_add(1) };
@@ -101,6 +83,7 @@ fn watch(scheduler: &Weak<Scheduler>) {
         if is_blocked || is_stuck {
             // Spawning from this thread wakes a worker, which then takes over polling for I/O.
             scheduler.add_runner();
+            stall::wait_for_worker(scheduler).await;
         }
         (before, polled_before) = (now, polled);
     }

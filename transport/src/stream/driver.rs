@@ -5,15 +5,12 @@
 
 use std::{
     future::poll_fn,
-    pin::{Pin, pin},
+    pin::pin,
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
-use tokio::{
-    task::yield_now,
-    time::{Instant, Sleep, sleep_until},
-};
+use tokio::{task::yield_now, time::Instant};
 
 use super::{
     liveness::{Check, Liveness},
@@ -24,7 +21,7 @@ use super::{
 use crate::{
     SessionClosed,
     mux::{Batch, Mux, Side as _},
-    scheduler::is_scheduled,
+    scheduler::{Timer, is_scheduled},
 };
 
 /// After a read of this many bytes, the driver yields so that channel readers run before it reads again. The
@@ -46,7 +43,7 @@ pub(super) struct Driver {
     woken: Vec<Waker>,
     liveness: Liveness,
     /// The timer for the next liveness check, unless checks are suspended.
-    timer: Pin<Box<Sleep>>,
+    timer: Timer,
     checks_suspended: bool,
     /// The ping that measures the round-trip time, and when it was sent.
     pending_ping: Option<(u64, Instant)>,
@@ -57,7 +54,7 @@ pub(super) struct Driver {
 
 impl Driver {
     pub(super) fn new(wire: Wire, side: StreamSide, liveness: Liveness) -> Self {
-        let timer = Box::pin(sleep_until(liveness.first_check()));
+        let timer = Timer::at(liveness.first_check());
         Self {
             wire,
             side,
@@ -151,19 +148,19 @@ impl Driver {
             self.record_round_trip(now);
         }
         if std::mem::take(&mut self.checks_suspended) {
-            self.timer.as_mut().reset(self.liveness.first_check());
+            self.timer.reset(self.liveness.first_check());
         }
     }
 
     /// Runs the liveness check. Ready when the peer is declared dead.
     fn poll_liveness(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        while !self.checks_suspended && self.timer.as_mut().poll(cx).is_ready() {
+        while !self.checks_suspended && self.timer.poll(cx).is_ready() {
             let now = Instant::now();
             self.liveness.record_delay(now.saturating_duration_since(self.timer.deadline()), now);
             match self.liveness.check(now) {
-                Check::Wait(until) => self.timer.as_mut().reset(until),
+                Check::Wait(until) => self.timer.reset(until),
                 Check::Ping(until) => {
-                    self.timer.as_mut().reset(until);
+                    self.timer.reset(until);
                     self.send_ping(now);
                 }
                 Check::Suspend => self.checks_suspended = true,

@@ -18,7 +18,7 @@ use tracing::warn;
 use super::unix::{self, SocketFile};
 #[cfg(unix)]
 use super::unix_stream::QuietStream;
-use super::{connect::Connected, sessions::Sessions, tcp};
+use super::{connect::Connected, sessions::Sessions, tcp, tcp_stream::MovingStream};
 use crate::{
     Address, BindError, HandshakeError, Incoming, Listener,
     sniff::{Acceptor, Dispatcher, SessionRequest},
@@ -201,7 +201,8 @@ impl Socket {
                 let (stream, _) = listener.accept().await?;
                 let ends = tcp::ends(&stream)?;
                 let remote = ends.remote.clone();
-                Ok(Accepted { remote, connected: Ok(Connected { stream: Box::new(stream), ends }) })
+                let stream = Box::new(MovingStream::new(stream));
+                Ok(Accepted { remote, connected: Ok(Connected { stream, ends }) })
             }
             #[cfg(unix)]
             Self::Unix { listener, .. } => {

@@ -33,7 +33,7 @@ use crate::{
     join::CertificateRequest,
     mux::{Batch, Limits, Mux, MuxSession, Side as _, SideRole},
     panic_message,
-    scheduler::schedule,
+    scheduler::schedule_session,
     sniff::ByteStream,
     tls::{Admission, HandshakeSetup, PROTOCOL, Tls},
 };
@@ -218,7 +218,7 @@ impl Sessions {
         if self.open.lock().add(&side) {
             shut_down(&side);
         }
-        let driving = schedule(Box::pin(Driver::new(wire, side.clone(), liveness).run()));
+        let driving = schedule_session(Box::pin(Driver::new(wire, side.clone(), liveness).run()));
         let driven = side.clone();
         let end_session = move |payload: Box<dyn Any + Send>| {
             driven.end(SessionClosed::Panicked(panic_message(&*payload).to_owned()));

@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{connect::Connected, sessions::Ends};
+use super::{connect::Connected, sessions::Ends, tcp_stream::MovingStream};
 use crate::{Address, DialError};
 
 /// Maximum number of unsent bytes queued in the kernel. Anything queued there delays a later small write.
@@ -53,7 +53,7 @@ pub(super) async fn connect(
     let stream = connected.map_err(|_elapsed| DialError::Unreachable(address.clone()))?;
     let stream = stream.map_err(|error| failed(&error))?;
     let ends = ends(&stream).map_err(|error| failed(&error))?;
-    Ok(Connected { stream: Box::new(stream), ends })
+    Ok(Connected { stream: Box::new(MovingStream::new(stream)), ends })
 }
 
 /// Configures a new connection, and returns its addresses.

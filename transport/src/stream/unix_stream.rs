@@ -15,6 +15,8 @@ use std::{
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, unix::AsyncFd};
 
+use crate::scheduler::Place;
+
 /// The send buffer size. With the default of 208 KiB, a bulk sender would sleep and wake every few messages.
 const SEND_BUFFER_BYTES: usize = 1 << 20;
 /// A write smaller than this drops the registration for write readiness, because the socket is unlikely to
@@ -22,12 +24,14 @@ const SEND_BUFFER_BYTES: usize = 1 << 20;
 const BULK_BYTES: usize = 16 << 10;
 
 pub(super) struct QuietStream {
-    /// The socket, registered for read readiness only.
-    reading: AsyncFd<Arc<UnixStream>>,
+    reading: Arc<UnixStream>,
+    /// The registration for read readiness, created by the next read.
+    read_readiness: Option<AsyncFd<Arc<UnixStream>>>,
     /// A duplicate descriptor of the socket, since each descriptor can only be registered once.
     writing: Arc<UnixStream>,
     /// The registration for write readiness, created when a write finds the socket full.
     write_readiness: Option<AsyncFd<Arc<UnixStream>>>,
+    place: Place,
 }
 
 #[expect(deprecated, reason = "it is unsound only for a type that does not own its descriptor")]
@@ -43,7 +47,16 @@ impl QuietStream {
         // Ignore errors. The OS may grant a smaller buffer, which only slows bulk transfers.
         drop(SockRef::from(&stream).set_send_buffer_size(SEND_BUFFER_BYTES));
         let writing = Arc::new(stream.try_clone()?);
-        Ok(Self { reading: register(Arc::new(stream), Interest::READABLE)?, writing, write_readiness: None })
+        let (reading, place) = (Arc::new(stream), Place::current());
+        Ok(Self { reading, read_readiness: None, writing, write_readiness: None, place })
+    }
+
+    /// Drops the registrations if they belong to the other runtime.
+    #[inline]
+    fn follow_task(&mut self) {
+        if self.place.follow() {
+            (self.read_readiness, self.write_readiness) = (None, None);
+        }
     }
 
     fn write(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
@@ -56,12 +69,17 @@ impl QuietStream {
 
 impl AsyncRead for QuietStream {
     fn poll_read(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        self.follow_task();
         loop {
-            let mut readable = ready!(self.reading.poll_read_ready(cx))?;
+            let Some(read_readiness) = &self.read_readiness else {
+                self.read_readiness = Some(register(Arc::clone(&self.reading), Interest::READABLE)?);
+                continue;
+            };
+            let mut readable = ready!(read_readiness.poll_read_ready(cx))?;
             let Ok(read) =
                 readable.try_io(|socket| socket.get_ref().as_ref().read(buffer.initialize_unfilled()))
             else {
@@ -89,6 +107,7 @@ impl AsyncWrite for QuietStream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.follow_task();
         loop {
             let Some(write_readiness) = &self.write_readiness else {
                 match self.write(slices) {

@@ -34,6 +34,7 @@ fn seal(credentials: &Credentials, generation: u64, version: u64) -> Sealed {
         addresses: Vec::new(),
         zone: None,
         services: Vec::new(),
+        is_stalled: false,
         unready: Vec::new(),
     };
     Sealed::seal(credentials, Order { incarnation: 1, generation, version }, &announcement).unwrap()

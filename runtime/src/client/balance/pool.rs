@@ -52,6 +52,8 @@ pub(crate) struct Pool {
     local: Option<usize>,
     /// Never set with a split.
     has_equal_weights: bool,
+    /// Whether the weights are equal, and no member's node is stalled.
+    has_equal_members: bool,
     split: Option<Split>,
     service: Arc<ServiceHealth>,
     ranking: Mutex<Ranking>,
@@ -64,6 +66,8 @@ pub(crate) struct Member {
     pub(crate) weight: u32,
     pub(crate) group: Group,
     pub(crate) is_in_other_zone: bool,
+    /// Whether its node has announced a stall.
+    pub(crate) is_stalled: bool,
 }
 
 #[derive(Debug)]
@@ -138,9 +142,11 @@ impl Pool {
             is_in_other_zone: one.is_in_other_zone,
             round_trip_us: 0,
         };
+        let has_equal_weights = split.is_none() && members.iter().all(|one| one.weight == first.weight);
         Some(Self {
             local: members.iter().position(|one| matches!(one.endpoint, MemberEndpoint::Local(_))),
-            has_equal_weights: split.is_none() && members.iter().all(|one| one.weight == first.weight),
+            has_equal_weights,
+            has_equal_members: has_equal_weights && !members.iter().any(|one| one.is_stalled),
             split,
             service: Arc::clone(&first.instance.service),
             ranking: Mutex::new(Ranking {
@@ -157,10 +163,10 @@ impl Pool {
         &self.members[index].instance
     }
 
-    /// Whether all members have the same weight, and none has failed recently.
+    /// Whether all members have the same weight, and none is stalled or has failed recently.
     #[inline]
     pub(crate) fn is_uniform(&self) -> bool {
-        self.has_equal_weights && !self.service.has_failures()
+        self.has_equal_members && !self.service.has_failures()
     }
 
     /// Returns the local instance, if [`pick`](Self::pick) would choose it without any comparison.
@@ -426,6 +432,7 @@ impl Member {
             MemberEndpoint::Peer(peer) if !peer.is_usable() => Tier::Lost,
             _ if self.weight == 0 => Tier::ZeroWeight,
             MemberEndpoint::Peer(peer) if !peer.is_connected() => Tier::NoSession,
+            _ if self.is_stalled => Tier::Stalled,
             _ => Tier::Healthy,
         }
     }

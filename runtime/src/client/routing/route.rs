@@ -436,7 +436,7 @@ impl Route {
         let members = endpoints.zip(instances).zip(records).map(|((endpoint, instance), record)| {
             let Placement { weight, group } = place(record).unwrap_or(Placement::UNANNOUNCED);
             let is_in_other_zone = zone.is_some() && record.zone.as_ref() != zone;
-            Member { instance, endpoint, weight, group, is_in_other_zone }
+            Member { instance, endpoint, weight, group, is_in_other_zone, is_stalled: record.is_stalled }
         });
         let split = Split::of(&node.policy(), &self.spec.service).filter(|_| !self.selection.is_explicit());
         Pool::new(members.collect(), split)

@@ -7,6 +7,8 @@ use std::{
 
 use parking_lot::Mutex;
 
+use crate::task::{UserValue, user_code};
+
 /// Makes `qmesh doctor` report a failing reload until it is dropped. See
 /// [`Reporter::check_reloads`](crate::diagnostics::Reporter::check_reloads).
 #[must_use = "failures are no longer reported when this is dropped"]
@@ -27,7 +29,8 @@ impl Reloads {
         what: String,
         last_error: impl Fn() -> Option<String> + Send + Sync + 'static,
     ) -> ReloadCheck {
-        let check = Arc::new(Check { what, last_error: Box::new(last_error) });
+        let last_error = UserValue::new(last_error);
+        let check = Arc::new(Check { what, last_error: Box::new(move || user_code::call(&*last_error)) });
         let mut checks = self.0.lock();
         checks.retain(|check| check.strong_count() > 0);
         checks.push(Arc::downgrade(&check));

@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::{limit::Limiters, report::Warning};
+use crate::{
+    limit::Limiters,
+    report::Warning,
+    task::{UserValue, user_code},
+};
 
 type Check = Arc<dyn Fn() -> Vec<Warning> + Send + Sync>;
 
@@ -17,7 +21,8 @@ pub(crate) struct Warnings(Mutex<Vec<Check>>);
 
 impl Warnings {
     pub(crate) fn register(&self, check: Check) {
-        self.0.lock().push(check);
+        let check = UserValue::new(check);
+        self.0.lock().push(Arc::new(move || user_code::call(&**check)));
     }
 
     /// The warnings of the checks, and the limits that were reached recently.

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use prost::Message;
-use qmesh_transport::{Channel, ChannelWriter, ResetCode};
+use qmesh_transport::{Channel, ChannelWriter, NodeId, ResetCode};
 use tokio::time::timeout;
 
 use crate::{
@@ -64,52 +65,49 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
     let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
     let is_direct = link.rank().path != PathKind::Relay;
     let violation = match timeout(node.config().limits.opening_timeout, frames.first()).await {
-        Ok(Ok(Some(RawFrame { kind: kind::OPEN, payload }))) => match Open::decode(payload) {
-            Ok(request) => {
-                frames.credit = Some(link.credit.channel(id));
-                if let Some(serving) = negotiate_channel(node, link, request, frames, writer).await {
-                    report_broken(node, peer, peer.start_channel(link.executor(), serving).await);
-                }
-                return;
-            }
-            Err(error) => error.to_string(),
-        },
+        Ok(Ok(Some(RawFrame { kind: kind::OPEN, payload }))) => {
+            frames.credit = Some(link.credit.channel(id));
+            let work = Box::pin(serve_calls(Arc::clone(node), Arc::clone(link), payload, frames, writer));
+            return report_broken(node, peer.id(), peer.start_channel(link.executor(), work).await);
+        }
         Ok(Ok(Some(RawFrame { kind: kind::FETCH, payload: token }))) => {
             frames.credit = Some(link.credit.channel(id));
             let work = node.send_attachment(link, &token, frames, writer);
-            return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
+            return report_broken(node, peer.id(), peer.start_channel(link.executor(), work).await);
         }
         Ok(Ok(Some(RawFrame { kind: kind::GOSSIP, payload }))) => {
             let work = Box::pin(gossip::read(Arc::clone(node), peer.id(), payload, frames));
-            return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
+            return report_broken(node, peer.id(), peer.start_own_channel(link.executor(), work).await);
         }
         Ok(Ok(Some(RawFrame { kind: kind::QUESTION, payload: question }))) => {
             if let Some(answering) = node.parts.control.answer_peer(node, link, question, writer).await {
-                report_broken(node, peer, peer.start_channel(link.executor(), answering).await);
+                report_broken(node, peer.id(), peer.start_own_channel(link.executor(), answering).await);
             }
             return;
         }
         Ok(Ok(Some(RawFrame { kind: kind::CLAIM, payload }))) => match Claim::decode(payload) {
             Ok(claim) => {
                 let work = keys::answer_claim(node, peer.id(), claim, writer);
-                return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
+                return report_broken(node, peer.id(), peer.start_own_channel(link.executor(), work).await);
             }
             Err(error) => error.to_string(),
         },
         Ok(Ok(Some(RawFrame { kind: kind::KEY_QUESTION, payload }))) => match KeyQuestion::decode(payload) {
             Ok(question) => {
                 let work = keys::answer(node, peer.id(), question, writer);
-                return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
+                return report_broken(node, peer.id(), peer.start_own_channel(link.executor(), work).await);
             }
             Err(error) => error.to_string(),
         },
         // The peer asks this node to relay (`carry`) a session to a third node.
         Ok(Ok(Some(RawFrame { kind: kind::RELAY, payload }))) if is_direct => match Relay::decode(payload) {
-            Ok(request) => return report_broken(node, peer, node.carry(link, request, frames, writer).await),
+            Ok(request) => {
+                return report_broken(node, peer.id(), node.carry(link, request, frames, writer).await);
+            }
             Err(error) => error.to_string(),
         },
         Ok(Ok(Some(RawFrame { kind: kind::RELAYED, .. }))) if is_direct => {
-            return report_broken(node, peer, node.accept_relayed(peer, link, frames, writer).await);
+            return report_broken(node, peer.id(), node.accept_relayed(peer, link, frames, writer).await);
         }
         Ok(Ok(Some(RawFrame { kind, .. }))) => FrameError::Unexpected(kind).to_string(),
         // The peer closed or reset the channel before its first frame.
@@ -118,14 +116,37 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
         Err(_) => "no first frame in time".to_owned(),
     };
     frames.stop(ResetCode::PROTOCOL);
-    report_broken(node, peer, Err(violation));
+    report_broken(node, peer.id(), Err(violation));
+}
+
+/// Negotiates a call channel, and serves it. Negotiation calls the program's policies, so the connection's loop
+/// leaves it to the channel's own task.
+async fn serve_calls(
+    node: Arc<NodeInner>,
+    link: Arc<Link>,
+    request: Bytes,
+    mut frames: Frames,
+    writer: ChannelWriter,
+) -> Result<(), String> {
+    let negotiating = match Open::decode(request) {
+        Ok(request) => Box::pin(negotiate_channel(&node, &link, request, frames, writer)),
+        Err(error) => {
+            frames.stop(ResetCode::PROTOCOL);
+            report_broken(&node, link.session().peer().id(), Err(error.to_string()));
+            return Ok(());
+        }
+    };
+    match negotiating.await {
+        Some(serving) => serving.await,
+        None => Ok(()),
+    }
 }
 
 /// Reports a channel that was closed because of an error.
-fn report_broken(node: &NodeInner, peer: &Peer, result: Result<(), String>) {
+fn report_broken(node: &NodeInner, peer: NodeId, result: Result<(), String>) {
     if let Err(why) = result {
         node.counters().broken_channels.increment();
-        let event = || MeshEvent::ChannelBroken { peer: node.name_of(peer.id()), why: events::why(why) };
+        let event = || MeshEvent::ChannelBroken { peer: node.name_of(peer), why: events::why(why) };
         node.events().emit_limited(&node.events().broken_channels, event);
     }
 }

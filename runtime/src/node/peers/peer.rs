@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    convert::identity,
     pin::Pin,
     sync::{
         Arc, Weak,
@@ -389,13 +390,28 @@ impl Peer {
         self.channel_ended.notified()
     }
 
-    /// Starts a channel's actor as a child of the connection's actor. It runs on `executor`, the session's
-    /// executor.
+    /// Starts the actor of a channel that carries calls or their data, as a child of the connection's actor. It runs
+    /// on the program's workers, unless `executor`, the session's executor, is a shard.
     pub(crate) async fn start_channel(&self, executor: &Executor, work: Work) -> Result<(), String> {
+        self.start_channel_with(executor, work, task::io).await
+    }
+
+    /// Like [`start_channel`](Self::start_channel), for a channel of the node itself. It runs on the node runtime, so
+    /// it must call no code of the program.
+    pub(crate) async fn start_own_channel(&self, executor: &Executor, work: Work) -> Result<(), String> {
+        self.start_channel_with(executor, work, identity).await
+    }
+
+    async fn start_channel_with(
+        &self,
+        executor: &Executor,
+        work: Work,
+        place: fn(Work) -> Work,
+    ) -> Result<(), String> {
         let supervisor = self.supervisor.lock().clone().ok_or("the connection has ended")?;
         let number = self.channels.fetch_add(1, Relaxed) + 1;
         let work = ChannelWork { work, _end: NotifyOnDrop(Arc::clone(&self.channel_ended)) };
-        let (name, start) = (format!("channel/{number}"), move || -> Work { task::io(Box::pin(work)) });
+        let (name, start) = (format!("channel/{number}"), move || place(Box::pin(work)));
         supervisor.start(ChildSpec::once(name, ActorKind::Channel, executor.clone(), start)).await
     }
 

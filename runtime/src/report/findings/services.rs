@@ -1,9 +1,12 @@
-//! Findings about services: restart loops, hangs, full queues, unsaved entities, schemas and missing endpoints.
+//! Findings about services: restart loops, stalls, hangs, full queues, unsaved entities, schemas and missing endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, MeshReports, duration_ms, list, warning};
-use crate::report::{About, HungHandler, RestartLoop, ServiceLoad, UnsavedEntities, names};
+use crate::{
+    events::blocking_code,
+    report::{About, HungHandler, RestartLoop, ServiceLoad, StallReport, UnsavedEntities, names},
+};
 
 /// Percentage of its capacity at which a queue is reported as nearly full.
 const QUEUE_FULL: u64 = 80;
@@ -18,6 +21,20 @@ pub(super) fn restart_loops(mesh_reports: &MeshReports) -> Vec<Finding> {
             let advice = "fix the cause, since each restart loses state in memory: `qmesh events --warnings` shows the \
                           failures, and `qmesh trace` the calls that led to them";
             found.push(warning("restart_loop", format!("{actor} on {node}"), what, advice).error());
+        }
+    }
+    found
+}
+
+pub(super) fn stalls(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (node, about) in &mesh_reports.by_node {
+        if let Some(StallReport { for_ms, methods }) = &about.stall {
+            let (time, code) = (duration_ms(*for_ms), blocking_code(methods));
+            let what = format!("all worker threads of {node} have been blocked for {time}, by {code}");
+            let advice = "move the code that blocks or computes to other threads, as with `spawn_blocking`; besides a \
+                          method's handler, it may be in a layer, an authorize function or a `Deserialize`";
+            found.push(warning("stalled", node, what, advice).error());
         }
     }
     found

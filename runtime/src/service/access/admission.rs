@@ -32,6 +32,7 @@ pub(crate) struct Admission<'a> {
 impl ServiceCore {
     /// Evaluates all policies for the method with this index.
     pub(crate) fn access(&self, node: &Caller, guest: Option<&Caller>, method: usize) -> Access {
+        let _running = self.enter_user_code(method);
         self.methods.get(method).map_or(Access::DENIED, |it| self.access_to(Callers { node, guest }, it))
     }
 

@@ -16,7 +16,11 @@ use arc_swap::ArcSwap;
 pub(crate) use rules::idle::ServedMethods;
 pub use rules::{Rules, Verdict};
 
-use crate::{call::Caller, supervisor::Tree, task::Panic};
+use crate::{
+    call::Caller,
+    supervisor::Tree,
+    task::{Panic, UserValue, user_code},
+};
 
 /// The decision of an authorization policy for one caller and method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +33,14 @@ pub enum Decision {
 
 /// A function that authorizes a call by its caller, service and method.
 pub(crate) type Policy = Arc<dyn Fn(&Caller, &str, &str) -> Decision + Send + Sync>;
+
+/// Wraps a function of the program. The node runtime calls it too, when the mesh's policy changes.
+pub(crate) fn user_policy(
+    policy: impl Fn(&Caller, &str, &str) -> Decision + Send + Sync + 'static,
+) -> Policy {
+    let policy = UserValue::new(policy);
+    Arc::new(move |caller, service, method| user_code::call(|| policy(caller, service, method)))
+}
 
 /// Whether all policies allow the call. A policy that panics denies. Without policies, every member of the
 /// mesh may call.

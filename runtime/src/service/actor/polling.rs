@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::{
     call::inherited::Inherited,
     service::{Context, actor::panic::poll_caught},
+    task::user_code,
     telemetry::Status,
 };
 
@@ -25,6 +26,7 @@ pub(super) fn poll_handler(
     inherited: &mut Inherited,
     context: &Context,
 ) -> Poll<Result<Option<Instant>, ActorProcessingErr>> {
+    let _running = inherited.handler().map(|handler| user_code::enter(handler.service, &handler.method.name));
     let result = task::ready!(inherited.poll(|| poll_caught(handler, cx, || &context.core().calls)));
     let ended_at = context.started_at.map(|_| Instant::now());
     let is_slow = |ended_at| context.core().telemetry.sink.is_slow(context.queued_at, ended_at);

@@ -90,6 +90,7 @@ fn call_untyped(
         forward_state: Arc::clone(&forward_state),
     };
     let (cancel, retries_granted) = (conditions.cancel.clone(), conditions.head.allowance.retries);
+    let (core, method) = (Arc::clone(&scope.core), envelope.method_number());
     let call = AdmittedCall { inbox, call: Batch::of_one(scope, envelope, Instant::now()) };
     let settled = async move {
         let shared = Arc::new(SharedReport::default());
@@ -108,7 +109,12 @@ fn call_untyped(
                 result
             })
         };
-        let result = layers.call(facts, Box::new(forward)).await;
+        let mut layered = std::pin::pin!(layers.call(facts, Box::new(forward)));
+        let poll_layers = |cx: &mut std::task::Context<'_>| {
+            let _running = core.enter_user_code(method);
+            layered.as_mut().poll(cx)
+        };
+        let result = std::future::poll_fn(poll_layers).await;
         let retries_spent = shared.retries_spent.load(Relaxed);
         let is_uncaught = shared.is_uncaught.load(Relaxed);
         Settled { result, report: HandlerReport { retries_spent, is_uncaught } }

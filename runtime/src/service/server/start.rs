@@ -146,7 +146,7 @@ impl Definition {
 
     fn executor(&self, host: &dyn Host) -> Executor {
         let Settings { on_shard, name, .. } = &self.settings;
-        if *on_shard { host.shards().of(name.as_bytes()) } else { Executor::current() }
+        if *on_shard { host.shards().of(name.as_bytes()).or(host.executor()) } else { host.executor() }
     }
 
     /// A durable service passes the status of its store, and the work that runs around its entities.

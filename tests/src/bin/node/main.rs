@@ -10,12 +10,13 @@ mod gateway;
 use std::{env, process::ExitCode};
 
 use anyhow::{Result, bail};
-use qmesh_tests::{ROLE, work};
+use qmesh_tests::{ROLE, cruncher, work};
 
 fn main() -> Result<ExitCode> {
     match env::var(ROLE).as_deref() {
         #[cfg(unix)]
         Ok("child") => child::main().map(|()| ExitCode::SUCCESS),
+        Ok("cruncher") => Ok(qmesh::run(|node| node.serve(cruncher::server()))),
         Ok("endpoint") => endpoint::main().map(|()| ExitCode::SUCCESS),
         Ok("flags") => Ok(flags::main()),
         Ok("clashing") => Ok(flags::clashing()),
@@ -27,7 +28,7 @@ fn main() -> Result<ExitCode> {
             rustix::process::setsid()?;
             Ok(worker())
         }
-        _ => bail!("set {ROLE} to child, endpoint, flags, clashing, gateway, worker or detached"),
+        _ => bail!("set {ROLE} to child, cruncher, endpoint, flags, clashing, gateway, worker or detached"),
     }
 }
 

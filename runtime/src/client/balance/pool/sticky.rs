@@ -35,8 +35,9 @@ impl Pool {
         // Without a call, no instance is due for a probe, which would move the session back and forth.
         self.rank(&mut ranking, &PickRequest { call: None, ..*request });
         // One broken route makes any instance a suspect, and a session must not depend on this node's connections.
+        // A stalled instance keeps its sessions, as it keeps its keys.
         let tier = |index: usize| match ranking.ranks[index].tier {
-            Tier::Suspect | Tier::NoSession => Tier::Healthy,
+            Tier::Stalled | Tier::Suspect | Tier::NoSession => Tier::Healthy,
             tier => tier,
         };
         let mut usable = (0..self.members.len()).filter(|index| tier(*index) == Tier::Healthy);

@@ -74,7 +74,8 @@ impl NodeInner {
             tokio::join!(biased; guard.copy(reader, channel.writer), guard.copy(channel.reader, writer));
             Ok(())
         });
-        dialler.start_channel(from.executor(), work).await
+        // The sessions of other nodes depend on this work, so it continues during a stall.
+        dialler.start_own_channel(from.executor(), Box::pin(qmesh_transport::schedule_session(work))).await
     }
 
     /// Opens a channel to the node `to`, for a session that the node `from` has requested.
