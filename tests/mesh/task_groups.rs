@@ -22,7 +22,7 @@ struct Service;
 
 impl Kiln for Service {
     async fn start_loop(&self, cx: &Context) -> bool {
-        cx.supervise("fan", pending);
+        cx.supervise("fan", pending::<()>);
         true
     }
 
@@ -105,7 +105,7 @@ async fn tasks_share_one_row_and_a_panic_ends_only_its_own() {
 
     node.supervise("once", || sleep(secs(1))).await.unwrap();
     assert_eq!(row(&node, "once"), None);
-    let lasting = node.supervise("lasting", pending);
+    let lasting = node.supervise("lasting", pending::<()>);
     node.shutdown().await;
     assert!(lasting.await.unwrap_err().is_cancelled());
 }

@@ -7,7 +7,7 @@ use tokio::{
     task::block_in_place,
 };
 
-use crate::{limit::Limit, service::Context};
+use crate::{limit::Limit, service::Context, task::user_code::unrecorded};
 
 impl Context {
     /// Runs code that blocks its thread or computes for long, while other actors keep running. It may borrow the state. For
@@ -37,7 +37,8 @@ pub async fn blocking<F: Future>(cx: &Context, handler: F) -> F::Output {
             cx.host().limiter(Limit::BlockingHandlers).report();
         }
         let thread = threads.acquire().await;
-        let polled = poll_fn(|task| Poll::Ready(block_in_place(|| handler.as_mut().poll(task)))).await;
+        let polled =
+            poll_fn(|task| Poll::Ready(block_in_place(|| unrecorded(|| handler.as_mut().poll(task))))).await;
         drop(thread);
         match polled {
             Poll::Ready(output) => return output,

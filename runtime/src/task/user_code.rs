@@ -14,7 +14,7 @@ use std::{
 use qmesh_transport::program_runtime;
 use tokio::{runtime::Handle, task::block_in_place};
 
-pub(crate) use self::running::{Entered, enter, running, unrecorded};
+pub(crate) use self::running::{Entered, enter, recorded, running, unrecorded};
 use super::Executor;
 
 /// A value whose destructor is the program's code, and never runs on the node runtime.

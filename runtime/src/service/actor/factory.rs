@@ -1,6 +1,6 @@
 //! Creates the state of a service or an entity, without its type.
 
-use std::{error::Error, panic::AssertUnwindSafe, sync::Arc};
+use std::{error::Error, panic::AssertUnwindSafe, pin::pin, sync::Arc};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::time::Instant;
@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::{
     call::LogSpan,
     service::{CallScope, Context, Serve, ServiceCore, actor::handlers::AnyState, lifecycle::Lifecycle},
-    task::Panic,
+    task::{Panic, user_code},
 };
 
 /// The result of an async factory. `?` converts any error into it.
@@ -79,7 +79,7 @@ impl StateDefinition {
         core: &Arc<ServiceCore>,
         incarnation: u64,
     ) -> Result<AnyState, FactoryFailure> {
-        let creating = async {
+        let creating = pin!(async {
             match &self.factory {
                 Factory::Plain(create) => create(core.entity().map_or("", |key| key)),
                 Factory::Async(create) => {
@@ -87,9 +87,10 @@ impl StateDefinition {
                     LogSpan::of_job(&core.name, "factory").around(create(cx)).await
                 }
             }
-        };
-        match AssertUnwindSafe(creating).catch_unwind().await {
-            Ok(created) => created.map_err(FactoryFailure::Error),
+        });
+        let service = core.service_address();
+        match AssertUnwindSafe(user_code::recorded(service, &"factory", creating)).catch_unwind().await {
+            Ok(created) => created.map(|state| state.of_service(service)).map_err(FactoryFailure::Error),
             Err(payload) => {
                 let panic = Panic::of(&*payload);
                 core.calls.report_panic(&panic);

@@ -6,14 +6,17 @@ use std::any::Any;
 use futures_util::future::BoxFuture;
 use ractor::ActorProcessingErr;
 
-use crate::service::{
-    Holder, Serve,
-    actor::{
-        exclusive_turn,
-        guards::SharedStateGuard,
-        shared_turn::{self, Turn},
-        taken_batch::TakenBatch,
+use crate::{
+    service::{
+        Holder, Serve,
+        actor::{
+            exclusive_turn,
+            guards::SharedStateGuard,
+            shared_turn::{self, Turn},
+            taken_batch::TakenBatch,
+        },
     },
+    task::user_code,
 };
 
 /// The state of any service.
@@ -21,6 +24,8 @@ pub(crate) struct AnyState {
     /// A [`Serve::State`].
     held: Box<dyn Any + Send + Sync>,
     handlers: &'static Handlers,
+    /// The address of its service.
+    service: usize,
 }
 
 struct Handlers {
@@ -34,7 +39,12 @@ const OWN_STATE: &str = "handlers run only on the state of their own service";
 impl AnyState {
     pub(super) fn new<C: Serve<S>, S: Send + 'static>(state: S) -> Self {
         let handlers = &const { Handlers { shared: shared::<C, S>, exclusive: exclusive::<C, S> } };
-        Self { held: Box::new(<C::State as Holder<S>>::hold(state)), handlers }
+        Self { held: Box::new(<C::State as Holder<S>>::hold(state)), handlers, service: 0 }
+    }
+
+    pub(super) const fn of_service(mut self, address: usize) -> Self {
+        self.service = address;
+        self
     }
 
     pub(super) fn as_any(&self) -> &(dyn Any + Send + Sync) {
@@ -63,6 +73,13 @@ impl AnyState {
     #[inline]
     fn exclusive<C: Serve<S>, S>(&mut self) -> &mut S {
         <C::State as Holder<S>>::state(self.held.downcast_mut().expect(OWN_STATE))
+    }
+}
+
+impl Drop for AnyState {
+    fn drop(&mut self) {
+        let _running = user_code::enter(self.service, &"drop");
+        self.held = Box::new(());
     }
 }
 

@@ -43,6 +43,7 @@ use crate::{
         own::turn::AroundTurn,
         revision::StateLoss,
     },
+    task::user_code,
 };
 
 /// A service's state, and the resources needed to run calls on it.
@@ -315,7 +316,9 @@ impl CallRunner {
             waiter.run(running).await
         });
         let log_span = LogSpan::of_job(&self.core.name, name);
-        poll_fn(|cx| log_span.run(|| poll_caught(running.as_mut(), cx, || &context.core().calls))).await
+        let polling =
+            poll_fn(|cx| log_span.run(|| poll_caught(running.as_mut(), cx, || &context.core().calls)));
+        user_code::recorded(self.core.service_address(), &job.method.name, polling).await
     }
 
     /// Whether a `&self` handler is still using the state. After a panic, the service stops without waiting.

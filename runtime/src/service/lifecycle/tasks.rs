@@ -7,7 +7,7 @@ use crate::{
     call::LogSpan,
     service::{Context, ServiceCore},
     supervisor::{JobResult, TaskGroup},
-    task,
+    task::{self, user_code},
 };
 
 /// A task of a service, from [`Context::spawn`] or its variants. Dropping the handle leaves the task running.
@@ -38,8 +38,13 @@ impl ServiceCore {
         self.host.tree().group(&format!("{}/{name}", row_of(&self.name, self.callback.is_some())))
     }
 
-    /// Spawns a task of the current state, within the current log span.
-    pub(in crate::service) fn spawn_task(&self, work: BoxFuture<'static, ()>) -> Task {
+    /// Spawns a task of the current state, within the current log span. A stall that it causes is reported under `name`.
+    pub(in crate::service) fn spawn_task(
+        &self,
+        name: &'static &'static str,
+        work: BoxFuture<'static, ()>,
+    ) -> Task {
+        let work = user_code::recorded(self.service_address(), name, work);
         Task(Some(task::spawn_abortable_in(&self.tasks, Box::pin(LogSpan::current().around(work)))))
     }
 }
@@ -56,7 +61,7 @@ impl Context {
 
     fn spawn_boxed(&self, work: BoxFuture<'static, ()>) -> Task {
         // A `&self` handler may outlast the restart of its service.
-        self.incarnation().map(|_current| self.core().spawn_task(work)).unwrap_or_default()
+        self.incarnation().map(|_current| self.core().spawn_task(&"task", work)).unwrap_or_default()
     }
 
     /// Like [`NodeRef::supervise`](crate::NodeRef::supervise), for a loop that is a child of this service. It is

@@ -114,7 +114,7 @@ fn spawn(
             incarnation.fail(format!("the task for `{}` panicked", method.name));
         }
     });
-    Some(core.spawn_task(task))
+    Some(core.spawn_task(&method.name, task))
 }
 
 // === impl Pipe ===

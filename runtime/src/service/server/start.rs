@@ -25,7 +25,7 @@ use crate::{
         state::StateType,
     },
     supervisor::{Work, looper, looper_with_errors},
-    task::{Executor, Tasks},
+    task::{Executor, Tasks, UserValue},
     telemetry::{ServiceTelemetry, history::MethodHistories},
     time::rate_limit::RateLimit,
 };
@@ -178,7 +178,7 @@ impl Definition {
             on_queued,
             activations,
         });
-        let around = around(&endpoint);
+        let (around, parts) = (UserValue::new(around(&endpoint)), UserValue::new(parts));
         let spawn = looper(executor, move || around(entities::manage(Arc::clone(&parts))));
         SpawnableService { endpoint, spawn, first_state: None }
     }
@@ -199,6 +199,7 @@ impl Definition {
             restart,
             first_state: Mutex::new(created),
         });
+        let instance = UserValue::new(instance);
         let spawn = looper_with_errors(executor, move || match pool {
             Some(size) => Box::pin(pool::run(Arc::clone(&instance), size)),
             None => Box::pin(Arc::clone(&instance).run()),

@@ -2,12 +2,14 @@
 
 use std::{
     cell::{Cell, OnceCell},
+    future::poll_fn,
     marker::PhantomData,
     mem::DropGuard,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
 };
 
 use crossbeam_utils::atomic::AtomicCell;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 
 /// The name of a method or a job. The second reference keeps it one word wide.
@@ -52,10 +54,24 @@ pub(crate) fn enter(service: usize, name: Name) -> Entered {
     Entered { record, before, _not_send: PhantomData }
 }
 
-/// Runs work on a thread that is not a worker, where it causes no stall.
-pub(crate) fn unrecorded(work: impl FnOnce()) {
-    let _restore = DropGuard::new(OWN.replace(Some(&UNREAD)), |before| OWN.set(before));
-    work();
+/// Like [`enter`], for each poll of a future.
+pub(crate) async fn recorded<F: Future + Unpin>(service: usize, name: Name, mut work: F) -> F::Output {
+    poll_fn(|cx| {
+        let _running = enter(service, name);
+        work.poll_unpin(cx)
+    })
+    .await
+}
+
+/// Runs work on a thread that is not a worker, or has ceased to be one. There it causes no stall.
+pub(crate) fn unrecorded<T>(work: impl FnOnce() -> T) -> T {
+    let own = OWN.replace(Some(&UNREAD));
+    let name = own.and_then(|record| record.name.take());
+    let _restore = DropGuard::new((), |()| {
+        own.inspect(|record| record.name.store(name));
+        OWN.set(own);
+    });
+    work()
 }
 
 /// The address of the service and the name of the function, for each thread that is running one.
