@@ -46,7 +46,7 @@ use crate::{
         access::authorize::{self, Decision, NodeRules, Policy, RuleSets, RuleSource, Rules},
     },
     supervisor::{ActorKind, ChildSpec, SupervisorRef, Tree, Work, looper},
-    task::{Executor, Shards},
+    task::{Executor, Process, Shards},
     telemetry::{Recorder, Telemetry},
     time::wall_clock::WallClock,
 };
@@ -543,7 +543,9 @@ impl Loops {
 async fn run_step<T: Send + 'static>(executor: &Executor, step: BoxFuture<'static, T>) -> T {
     match executor {
         Executor::Ambient => step.await,
-        Executor::Runtime(_) => executor.run(step.in_current_span().with_current_subscriber()).await,
+        Executor::Runtime(_) => {
+            executor.run(Process::current().run(step.in_current_span().with_current_subscriber())).await
+        }
     }
 }
 

@@ -31,7 +31,7 @@ mod revision;
 mod server;
 mod shard_commits;
 mod starting;
-mod state;
+pub(crate) mod state;
 mod store_health;
 mod store_status;
 mod threads;

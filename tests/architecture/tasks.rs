@@ -35,6 +35,7 @@ const UNNAMED: &[(&str, usize, &str)] = &[
     ("runtime/src/node/runtime_guard.rs", 1, TIMER),
     ("runtime/src/run/panics.rs", 1, "only tests start it"),
     ("runtime/src/run/telemetry.rs", 1, GROUPED),
+    ("runtime/src/service/actor/deferred.rs", 1, ONE_CALL),
     ("runtime/src/service/actor/keyed.rs", 1, ONE_CALL),
     ("runtime/src/service/actor/pool.rs", 1, GROUPED),
     ("runtime/src/service/actor/shared_turn.rs", 1, ONE_CALL),

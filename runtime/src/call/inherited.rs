@@ -256,6 +256,8 @@ pub(crate) struct Terms {
     retries: u32,
     /// Whether retries also count against the calling handler's budget.
     is_nested: bool,
+    /// Whether its retries come from the budget of its handler.
+    shares_retries: bool,
     /// Whether the call fails at once if no node offers the service.
     pub(crate) fails_fast: bool,
     /// The retries granted to the attempt in flight.
@@ -639,8 +641,19 @@ impl Terms {
             let detail = "the deadline of the handler's own call has passed";
             return Err(Failure::not_sent(Reason::DeadlineExceeded, detail));
         }
-        let retries = retries.unwrap_or(u32::MAX);
-        Ok(Self { deadline, inherited, hops, retries, is_nested: true, fails_fast: false, granted: 0 })
+        // Nobody retries a job, so the retries of its calls cannot multiply.
+        let shares_retries = handler().is_none_or(|handler| !handler.method.is_job());
+        let retries = retries.unwrap_or(if shares_retries { u32::MAX } else { config.call_retries });
+        Ok(Self {
+            deadline,
+            inherited,
+            hops,
+            retries,
+            is_nested: true,
+            shares_retries,
+            fails_fast: false,
+            granted: 0,
+        })
     }
 
     /// The terms of a handler's one-way send. A `&self` handler is dropped at its deadline, with a send that still waits.
@@ -656,7 +669,16 @@ impl Terms {
     #[inline]
     fn of_new_chain(config: &Config, deadline: Instant, retries: Option<u32>) -> Self {
         let (hops, retries) = (config.call_hops, retries.unwrap_or(config.call_retries));
-        Self { deadline, inherited: None, hops, retries, is_nested: false, fails_fast: false, granted: 0 }
+        Self {
+            deadline,
+            inherited: None,
+            hops,
+            retries,
+            is_nested: false,
+            shares_retries: false,
+            fails_fast: false,
+            granted: 0,
+        }
     }
 
     /// Grants half of the remaining retries to the next attempt.
@@ -674,7 +696,7 @@ impl Terms {
         let granted = std::mem::take(&mut self.granted);
         let unused = spent.map_or(0, |spent| granted.saturating_sub(spent));
         self.retries = self.retries.saturating_add(unused);
-        if self.is_nested {
+        if self.shares_retries {
             with_current(|current| {
                 current.retries += unused;
                 current.spent = current.spent.saturating_sub(unused);
@@ -699,14 +721,15 @@ impl Terms {
     /// The remaining retries, excluding any granted to the attempt in flight.
     #[inline]
     pub(crate) fn retries_left(&self) -> u32 {
-        let inherited = if self.is_nested { read(|current| current.retries).unwrap_or(0) } else { u32::MAX };
+        let inherited =
+            if self.shares_retries { read(|current| current.retries).unwrap_or(0) } else { u32::MAX };
         self.retries.min(inherited)
     }
 
     #[inline]
     fn take(&mut self, count: u32) {
         self.retries -= count;
-        if self.is_nested {
+        if self.shares_retries {
             with_current(|current| {
                 current.retries -= count;
                 current.spent += count;

@@ -348,11 +348,12 @@ impl NodeInner {
         }
         self.services.stores.remove(name);
         self.yields().remove(name);
+        let halted = endpoint.halt();
         // Close the callers' channels, because another service may reuse the name.
         let detail = format!("{} no longer serves {name}", self.name());
         endpoint.revoke(Failure::not_executed(Reason::Unavailable, detail));
         self.announce_removal(name);
-        endpoint.finish_exclusive_turns().await;
+        halted.await;
         self.parts.supervisor.stop(&format!("service/{name}")).await;
     }
 

@@ -154,6 +154,6 @@ mod tests {
 
     #[test]
     fn the_flags_do_not_contradict_each_other() {
-        ProgramArgs::definition(|command| command).debug_assert();
+        ProgramArgs::definition(|command| command).unwrap().debug_assert();
     }
 }

@@ -52,7 +52,7 @@ pub(crate) use message::ServiceMessage;
 pub(crate) struct ServiceState {
     runner: CallRunner,
     lifecycle: Arc<Lifecycle>,
-    /// Whether the `stopping` jobs have run. The state is then saved, so no further turn may change it.
+    /// Whether no further turn may start. After the `stopping` jobs, it would change a state that is saved already.
     has_stopped: bool,
 }
 
@@ -98,6 +98,12 @@ impl ServiceState {
             ServiceMessage::Failed(why) => Err(why.into()),
             ServiceMessage::Claimed(key, claimed) => {
                 self.runner.end_wait_for_key(&key, claimed);
+                Ok(())
+            }
+            ServiceMessage::Halt(halted) => {
+                self.has_stopped = true;
+                // Ignore a send error, since the node may have stopped waiting.
+                let _gone = halted.send(());
                 Ok(())
             }
             ServiceMessage::Stop(stopped) => {

@@ -12,7 +12,7 @@ use futures_util::{
 use qmesh_transport::NodeId;
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 
 use crate::{
@@ -45,9 +45,8 @@ use crate::{
     wire::{frame::FrameError, key_messages::Takeovers},
 };
 
-/// How long a `&mut self` turn may go on after its service was stopped, and how often that is checked.
+/// How long a `&mut self` turn may go on after its service was stopped.
 const LAST_TURN_TIME: Duration = Duration::from_secs(1);
-const LAST_TURN_CHECK: Duration = Duration::from_millis(5);
 
 /// A service on this node.
 #[derive(Debug)]
@@ -542,12 +541,12 @@ impl Endpoint {
         })
     }
 
-    /// Gives the running `&mut self` turns of a closed service time to finish, before its state is dropped.
-    pub(crate) async fn finish_exclusive_turns(&self) {
-        let end = Instant::now() + LAST_TURN_TIME;
-        while !self.has_entities() && !self.core.blocking.is_empty() && Instant::now() < end {
-            sleep(LAST_TURN_CHECK).await;
-        }
+    /// Tells the actor to start no further turn. The future gives its current `&mut self` turn time to finish.
+    pub(crate) fn halt(&self) -> impl Future<Output = ()> + use<> {
+        let (halted, is_halted) = oneshot::channel();
+        // Without an actor, the future resolves at once.
+        let _is_delivered = self.inbox.send_to_actor(ServiceMessage::Halt(halted));
+        timeout(LAST_TURN_TIME, is_halted).map(drop)
     }
 
     /// Rejects all queued and future calls. Running handlers continue.

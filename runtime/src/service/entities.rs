@@ -43,7 +43,7 @@ use crate::{
     call::{Failure, Metadata, key::KeyHold},
     limit::Limiter,
     service::{
-        CallScope, Inbox, Mailbox, Recipient, ServiceCore, StoreStatus, WarmUp,
+        CallScope, Inbox, Mailbox, Recipient, ServiceCore, StoreStatus,
         actor::{ServiceMessage, factory::StateDefinition},
         keys::HeldKey,
         lifecycle::warm_up::WarmUpHook,
@@ -131,7 +131,7 @@ pub(crate) fn manage(parts: Arc<ManagerParts>) -> Work {
         let core = Arc::clone(&parts.core);
         core.host.set_ready(&core, false)?;
         if let Some(warm_up) = &parts.warm_up {
-            let warmed = warm_up.run(WarmUp { host: Arc::clone(&core.host) }).await;
+            let warmed = warm_up.run(&core).await;
             warmed.map_err(|why| format!("its warm-up failed: {why}"))?;
         }
         // Wait for mesh discovery before accepting calls. Until then, other instances keep the keys that this

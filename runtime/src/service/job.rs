@@ -2,14 +2,17 @@
 
 mod names;
 
-use std::{any::Any, future::Ready, sync::Arc};
+use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::Either;
 
 pub(crate) use self::names::method_of;
 use crate::{
     call::Method,
-    service::{Context, Holder, Unshared},
+    service::{
+        Context,
+        state::{RunningJob, StateRef},
+    },
     supervisor::JobResult,
 };
 
@@ -38,18 +41,6 @@ pub trait Job<'a, S, Form, Message = ()>: Send + Sync + 'static {
     fn start(&self, state: StateRef<'a>, cx: &'a Context, message: Message) -> RunningJob<'a>;
 }
 
-/// A job that has started, and its error.
-pub(crate) type RunningJob<'a> = Either<Ready<Result<(), String>>, BoxFuture<'a, Result<(), String>>>;
-
-/// A job's access to a state without its type. It points to the state itself, or to its [`Unshared`].
-#[derive(Debug)]
-pub enum StateRef<'a> {
-    /// No other turn runs.
-    Exclusive(&'a mut (dyn Any + Send)),
-    /// `&self` handlers may run too.
-    Shared(&'a (dyn Any + Send + Sync)),
-}
-
 /// The form of a job `fn(&mut self, …)`.
 #[derive(Debug)]
 pub enum PlainMut {}
@@ -72,25 +63,6 @@ pub(crate) struct NamedJob {
 }
 
 type StartJob = dyn for<'a> Fn(StateRef<'a>, &'a Context) -> RunningJob<'a> + Send + Sync;
-
-const OWN_STATE: &str = "jobs run only on the state of their own service";
-
-impl<'a> StateRef<'a> {
-    pub(crate) fn into_mut<S: Send + 'static>(self) -> &'a mut S {
-        let Self::Exclusive(state) = self else { unreachable!("a `&mut self` job gets the state to itself") };
-        if state.is::<S>() {
-            return state.downcast_mut().expect(OWN_STATE);
-        }
-        <Unshared<S> as Holder<S>>::state(state.downcast_mut().expect(OWN_STATE))
-    }
-
-    fn into_ref<S: Send + 'static>(self) -> &'a S {
-        match self {
-            Self::Shared(state) => state.downcast_ref().expect(OWN_STATE),
-            exclusive @ Self::Exclusive(_) => exclusive.into_mut(),
-        }
-    }
-}
 
 impl NamedJob {
     pub(crate) fn new<S, Form, J: for<'a> Job<'a, S, Form>>(job: J) -> Self {

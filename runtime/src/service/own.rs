@@ -13,7 +13,11 @@ use std::{
 use self::turn::{Body, OwnTurn, current_trace};
 use crate::{
     call::{Failure, Method},
-    service::{Context, ServiceCore, incarnation::Incarnation, job::Job},
+    service::{
+        Context, ServiceCore,
+        incarnation::Incarnation,
+        job::{Job, method_of},
+    },
 };
 
 /// An actor's handle to itself, from [`Context::myself`]. `S` is the type of its state.
@@ -98,6 +102,13 @@ impl<S: 'static> Myself<S> {
     }
 }
 
+/// Describes a job's turns. A state that no call shares may not be `Sync`, so its `&self` jobs are exclusive too.
+#[inline]
+fn method_of_job<S, Form, M, J: for<'a> Job<'a, S, Form, M>>(incarnation: &Incarnation) -> &'static Method {
+    let is_exclusive = <J as Job<'static, S, Form, M>>::IS_EXCLUSIVE || !incarnation.shares_state;
+    method_of(type_name::<J>(), is_exclusive)
+}
+
 /// A turn that runs `job` once, keeps an entity active until then, and continues the current trace.
 #[inline]
 fn turn_of<S, Form, M, J>(incarnation: &Incarnation, job: J, message: M) -> OwnTurn
@@ -105,7 +116,7 @@ where
     M: Send + 'static,
     J: for<'a> Job<'a, S, Form, M>,
 {
-    let method = OwnTurn::method_of::<S, Form, M, J>(incarnation);
+    let method = method_of_job::<S, Form, M, J>(incarnation);
     let turn = OwnTurn::bare(method, Box::new(move |state, cx| job.start(state, cx, message)));
     turn.as_work(incarnation, current_trace(incarnation))
 }

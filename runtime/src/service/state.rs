@@ -4,8 +4,12 @@
 //! `&mut self`, only one call uses the state at a time, and it may contain values that are not `Sync`, such
 //! as a database connection or a `RefCell`.
 
-use std::any::TypeId;
+use std::{
+    any::{Any, TypeId},
+    future::Ready,
+};
 
+use futures_util::future::{BoxFuture, Either};
 use sync_wrapper::SyncWrapper;
 
 /// A container for a state of type `S`. `#[qmesh::service]` chooses the implementation.
@@ -25,6 +29,37 @@ pub(crate) struct StateType {
     pub(super) id: TypeId,
     /// Whether `&self` calls share the state, so that it is `Sync`.
     pub(super) is_shared: bool,
+}
+
+/// A job that has started, and its error.
+pub(crate) type RunningJob<'a> = Either<Ready<Result<(), String>>, BoxFuture<'a, Result<(), String>>>;
+
+/// A job's access to a state without its type. It points to the state itself, or to its [`Unshared`].
+#[derive(Debug)]
+pub enum StateRef<'a> {
+    /// No other turn runs.
+    Exclusive(&'a mut (dyn Any + Send)),
+    /// `&self` handlers may run too.
+    Shared(&'a (dyn Any + Send + Sync)),
+}
+
+const OWN_STATE: &str = "jobs run only on the state of their own service";
+
+impl<'a> StateRef<'a> {
+    pub(crate) fn into_mut<S: Send + 'static>(self) -> &'a mut S {
+        let Self::Exclusive(state) = self else { unreachable!("a `&mut self` job gets the state to itself") };
+        if state.is::<S>() {
+            return state.downcast_mut().expect(OWN_STATE);
+        }
+        <Unshared<S> as Holder<S>>::state(state.downcast_mut().expect(OWN_STATE))
+    }
+
+    pub(super) fn into_ref<S: Send + 'static>(self) -> &'a S {
+        match self {
+            Self::Shared(state) => state.downcast_ref().expect(OWN_STATE),
+            exclusive @ Self::Exclusive(_) => exclusive.into_mut(),
+        }
+    }
 }
 
 impl StateType {

@@ -1,6 +1,6 @@
 //! Gives work that blocks or computes a thread to itself, so that it holds none of the runtime's workers.
 
-use std::{future::poll_fn, pin::pin, task::Poll};
+use std::{cell::Cell, future::poll_fn, mem::DropGuard, pin::pin, task::Poll};
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
@@ -8,6 +8,11 @@ use tokio::{
 };
 
 use crate::{limit::Limit, service::Context, task::user_code::unrecorded};
+
+thread_local! {
+    /// Whether the code that is being polled has a thread already. Waiting for a second one could deadlock.
+    static HAS_THREAD: Cell<bool> = const { Cell::new(false) };
+}
 
 impl Context {
     /// Runs code that blocks its thread or computes for long, while other actors keep running. It may borrow the state. For
@@ -25,7 +30,7 @@ impl Context {
 
 /// Runs the handler of a `#[blocking]` method. It holds a thread only while it is polled.
 pub async fn blocking<F: Future>(cx: &Context, handler: F) -> F::Output {
-    if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+    if HAS_THREAD.get() || Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
         return handler.await;
     }
     let mut handler = pin!(handler);
@@ -37,14 +42,18 @@ pub async fn blocking<F: Future>(cx: &Context, handler: F) -> F::Output {
             cx.host().limiter(Limit::BlockingHandlers).report();
         }
         let thread = threads.acquire().await;
-        let polled =
-            poll_fn(|task| Poll::Ready(block_in_place(|| unrecorded(|| handler.as_mut().poll(task))))).await;
+        let polled = poll_fn(|task| Poll::Ready(on_own_thread(|| handler.as_mut().poll(task)))).await;
         drop(thread);
         match polled {
             Poll::Ready(output) => return output,
             Poll::Pending => suspend(false).await,
         }
     }
+}
+
+fn on_own_thread<T>(work: impl FnOnce() -> T) -> T {
+    let _restore = DropGuard::new(HAS_THREAD.replace(true), |before| HAS_THREAD.set(before));
+    block_in_place(|| unrecorded(work))
 }
 
 /// Returns `Pending` once. Without `wakes_itself`, the task continues when something else wakes it.

@@ -137,11 +137,11 @@ impl EndpointTable {
         self.pick(&PickRequest { skips_local, ..PickRequest::default() })
     }
 
-    /// The endpoint on this node, if the code that is being polled starts it. It takes that code's one-way sends,
-    /// although it accepts no calls yet.
+    /// The endpoint on this node, if the code that is being polled starts it. Unless there is another endpoint, it
+    /// takes that code's one-way sends, although it accepts no calls yet.
     #[inline]
     pub(crate) fn own_starting(&self) -> Option<&Arc<Endpoint>> {
-        self.unready.as_ref().filter(|unready| unready.is_started_by_caller())
+        self.unready.as_ref().filter(|unready| self.remotes.is_empty() && unready.is_started_by_caller())
     }
 
     /// Whether any endpoint is as good as another.

@@ -26,7 +26,8 @@ use crate::{
     },
     service::{
         Body, Context, Lifecycle, NamedJob,
-        job::{self, RunningJob, StateRef, method_of},
+        job::{self, method_of},
+        state::{RunningJob, StateRef},
     },
     telemetry::{MethodName, ReminderSpan, TraceParent},
     time::duration::millis,

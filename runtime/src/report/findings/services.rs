@@ -32,7 +32,7 @@ pub(super) fn stalls(mesh_reports: &MeshReports) -> Vec<Finding> {
         if let Some(StallReport { for_ms, methods }) = &about.stall {
             let (time, code) = (duration_ms(*for_ms), blocking_code(methods));
             let what = format!("all worker threads of {node} have been blocked for {time}, by {code}");
-            let advice = "move the code that blocks or computes to other threads, as with `spawn_blocking`; besides a \
+            let advice = "mark the method `#[blocking]`, or wrap the code in `cx.blocking`; besides a \
                           method's handler, it may be in a layer, an authorize function or a `Deserialize`";
             found.push(warning("stalled", node, what, advice).error());
         }

@@ -18,7 +18,7 @@ use crate::{
     service::{
         Inbox, ServiceCore,
         actor::{ServiceMessage, ServiceState, factory::StateDefinition, mailbox::MessageReceiver},
-        lifecycle::warm_up::{WarmUp, WarmUpHook},
+        lifecycle::warm_up::WarmUpHook,
         starting,
     },
     supervisor::{RestartOnDemand, RestartPolicy},
@@ -90,7 +90,7 @@ impl Instance {
 
     pub(super) async fn warm_up(&self) -> Result<(), String> {
         let Some(warm_up) = &self.warm_up else { return Ok(()) };
-        let warming = warm_up.run(WarmUp { host: Arc::clone(&self.core.host) });
+        let warming = warm_up.run(&self.core);
         let warmed = LogSpan::of_job(&self.core.name, "ready_when").around(warming).await;
         warmed.map_err(|why| format!("its warm-up failed: {why}"))
     }

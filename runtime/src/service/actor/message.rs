@@ -19,4 +19,6 @@ pub(crate) enum ServiceMessage {
     /// The node is shutting down and no call is left. The actor runs the `stopping` jobs and then notifies
     /// the node.
     Stop(oneshot::Sender<()>),
+    /// The service is stopped at once. The actor confirms that it is between two turns, and starts no further one.
+    Halt(oneshot::Sender<()>),
 }

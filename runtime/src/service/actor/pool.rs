@@ -62,13 +62,14 @@ pub(crate) async fn run(instance: Arc<Instance>, size: usize) -> Result<(), Acto
     instance.accept_calls(&messages)?;
     loop {
         tokio::select! {
-            biased;
-            Some((index, event)) = pool.events.recv() => pool.handle(index, event)?,
-            message = messages.next() => match message {
-                ServiceMessage::Stop(stopped) => pool.stop(stopped).await,
-                _ => pool.call_queued.notify_one(),
-            },
-        }
+                   biased;
+                   Some((index, event)) = pool.events.recv() => pool.handle(index, event)?,
+                   message = messages.next() => match message {
+                       ServiceMessage::Stop(stopped) => pool.stop(ServiceMessage::Stop, stopped).await,
+        ServiceMessage::Halt(halted) => pool.stop(ServiceMessage::Halt, halted).await,
+                       _ => pool.call_queued.notify_one(),
+                   },
+               }
     }
 }
 
@@ -76,7 +77,7 @@ impl Pool {
     /// Starts all members, and waits for the first. Returns `false` if the service must end.
     async fn start(&mut self) -> Result<bool, ActorProcessingErr> {
         for index in 0..self.members.len() {
-            self.spawn(index, Duration::ZERO);
+            self.start_member(index, Duration::ZERO);
         }
         let (index, event) = self.events.recv().await.expect("the pool has a sender");
         if matches!(event, Event::Abandoned) {
@@ -86,7 +87,7 @@ impl Pool {
         Ok(true)
     }
 
-    fn spawn(&mut self, index: usize, backoff: Duration) {
+    fn start_member(&mut self, index: usize, backoff: Duration) {
         let (instance, call_queued) = (Arc::clone(&self.instance), Arc::clone(&self.call_queued));
         let events = self.sender.clone();
         self.members[index].task = Some(task::spawn(async move {
@@ -126,16 +127,20 @@ impl Pool {
             restarts: self.members.iter().map(|member| member.restarts).sum(),
             why: events::why(why),
         });
-        self.spawn(index, backoff);
+        self.start_member(index, backoff);
         Ok(())
     }
 
-    /// Runs the `stopping` jobs of all members. One that is still starting has nothing to save.
-    async fn stop(&mut self, stopped: oneshot::Sender<()>) {
+    /// Passes a request to stop on to all members. One that is still starting has nothing to save.
+    async fn stop(
+        &mut self,
+        request: fn(oneshot::Sender<()>) -> ServiceMessage,
+        stopped: oneshot::Sender<()>,
+    ) {
         let mut stopping = Vec::new();
         for member in &mut self.members {
             let (done, is_done) = oneshot::channel();
-            if member.mailbox.as_ref().is_some_and(|mailbox| mailbox.cast(ServiceMessage::Stop(done))) {
+            if member.mailbox.as_ref().is_some_and(|mailbox| mailbox.cast(request(done))) {
                 stopping.push(is_done);
             } else {
                 member.task = None;

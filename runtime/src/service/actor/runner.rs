@@ -39,9 +39,10 @@ use crate::{
             time_limit,
         },
         incarnation::{Incarnation, IncarnationGuard},
-        job::{NamedJob, StateRef},
+        job::NamedJob,
         own::turn::AroundTurn,
         revision::StateLoss,
+        state::StateRef,
     },
     task::user_code,
 };

@@ -4,7 +4,10 @@ use std::{fmt, panic::AssertUnwindSafe, sync::Arc};
 
 use futures_util::{FutureExt, future::BoxFuture};
 
-use crate::service::Host;
+use crate::{
+    service::{Host, ServiceCore},
+    task::user_code,
+};
 
 /// The context passed to a warm-up. See [`Server::ready_when`](crate::Server::ready_when).
 #[derive(Clone, Debug)]
@@ -52,8 +55,10 @@ impl WarmUpHook {
     ///
     /// # Errors
     /// The warm-up failed or panicked.
-    pub(crate) async fn run(&self, context: WarmUp) -> Result<(), String> {
-        let warmed = AssertUnwindSafe((self.0)(context)).catch_unwind().await;
+    pub(crate) async fn run(&self, core: &ServiceCore) -> Result<(), String> {
+        let warming = (self.0)(WarmUp { host: Arc::clone(&core.host) });
+        let warming = user_code::recorded(core.service_address(), &"ready_when", warming);
+        let warmed = AssertUnwindSafe(warming).catch_unwind().await;
         warmed
             .unwrap_or_else(|payload| Err(format!("it {}", crate::task::Panic::of(&*payload).without_data())))
     }

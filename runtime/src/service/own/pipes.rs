@@ -40,7 +40,7 @@ impl<S: 'static> Myself<S> {
         J: for<'a> Job<'a, S, Form, (T,)>,
     {
         let Some(incarnation) = &self.incarnation else { return Pipe::default() };
-        let outlet = Outlet::new(incarnation, OwnTurn::method_of::<S, Form, (T,), J>(incarnation));
+        let outlet = Outlet::new(incarnation, super::method_of_job::<S, Form, (T,), J>(incarnation));
         let trace = current_trace(incarnation);
         outlet.run(move |outlet| {
             Box::pin(async move {
@@ -59,7 +59,7 @@ impl<S: 'static> Myself<S> {
         J: for<'a> Job<'a, S, Form, (Option<T>,)>,
     {
         let Some(incarnation) = &self.incarnation else { return Pipe::default() };
-        let outlet = Outlet::new(incarnation, OwnTurn::method_of::<S, Form, (Option<T>,), J>(incarnation));
+        let outlet = Outlet::new(incarnation, super::method_of_job::<S, Form, (Option<T>,), J>(incarnation));
         let handler = Arc::new(handler);
         outlet.run(move |outlet| {
             Box::pin(async move {

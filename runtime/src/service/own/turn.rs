@@ -1,9 +1,6 @@
 //! A turn that an actor has requested itself, while it waits in the actor's queue.
 
-use std::{
-    any::type_name,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use tokio::sync::oneshot;
 
@@ -13,7 +10,7 @@ use crate::{
         Context,
         entities::usage::{Usage, WorkGuard},
         incarnation::Incarnation,
-        job::{Job, RunningJob, StateRef, method_of},
+        state::{RunningJob, StateRef},
     },
     telemetry::Trace,
 };
@@ -52,15 +49,6 @@ impl OwnTurn {
     /// A turn that neither keeps an entity active nor continues a trace, such as a tick.
     pub(crate) const fn bare(method: &'static Method, body: Body) -> Self {
         Self { method, body, signals_change: true, extras: None }
-    }
-
-    /// A state that no call shares may not be `Sync`, so its `&self` jobs are exclusive too.
-    #[inline]
-    pub(super) fn method_of<S, Form, M, J: for<'a> Job<'a, S, Form, M>>(
-        incarnation: &Incarnation,
-    ) -> &'static Method {
-        let is_exclusive = <J as Job<'static, S, Form, M>>::IS_EXCLUSIVE || !incarnation.shares_state;
-        method_of(type_name::<J>(), is_exclusive)
     }
 
     /// Makes the turn keep an entity active, and continue `trace`.
