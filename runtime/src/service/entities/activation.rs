@@ -287,7 +287,11 @@ impl Recipient for Activation {
             if task_state.has_ended {
                 return false;
             }
-            task_state.messages.push_back(message);
+            // One `Work` stands for any number. Otherwise a busy entity would collect them ahead of its `Stop`.
+            let is_work = |message: &ServiceMessage| matches!(message, ServiceMessage::Work);
+            if !(is_work(&message) && task_state.messages.iter().any(is_work)) {
+                task_state.messages.push_back(message);
+            }
             std::mem::replace(&mut task_state.is_running, true)
         };
         if !is_running {
