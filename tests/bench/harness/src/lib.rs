@@ -30,6 +30,7 @@ pub mod usage;
 
 use anyhow::Result;
 
+pub use crate::sample::median;
 use crate::{
     args::{Args, Command},
     system::Entry,

@@ -119,7 +119,9 @@ impl Delivery {
     }
 }
 
-fn median(mut values: Vec<f64>) -> Option<f64> {
+/// Returns the median, or `None` if there are no values.
+#[must_use]
+pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let upper = values.get(values.len() / 2)?;
     let lower = values.get((values.len() - 1) / 2)?;
