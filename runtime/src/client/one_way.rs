@@ -360,10 +360,15 @@ where
             is_direct = !terms.steering().is_some_and(|steering| steering.needs_retry_loop());
         }
         let mut head = options.one_way_head(node.config())?;
+        let pinned = client.pinning().filter(|_| is_direct).and_then(|pinning| pinning.try_endpoint());
+        let local = match (pinned.as_deref(), &picked) {
+            (Some(Some(ReachedEndpoint::Local(local))), _) | (_, Some(PickedEndpoint::Local(local))) => {
+                Some(local)
+            }
+            _ => None,
+        };
         // Without layers, a send is queued before the lock on the pinned endpoint is released.
-        if is_direct
-            && let Some(pinned) = client.pinning().and_then(|pinning| pinning.try_endpoint())
-            && let Some(ReachedEndpoint::Local(local)) = &*pinned
+        if let Some(local) = local.filter(|_| is_direct)
             && local.serves::<C>()
             && client.route().spec.guest.is_none()
             && !local.has_layers()
@@ -372,6 +377,7 @@ where
             options.set_destination(node.name());
             return self.queue_local(local, arguments, head, now).map(|_no_layers| None);
         }
+        drop(pinned);
         let terms = match terms {
             Some(terms) => terms,
             None => options.call_terms(method, node, policy, now)?,
