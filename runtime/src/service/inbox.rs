@@ -35,7 +35,7 @@ use crate::{
     call::{Failure, Reason},
     events::EventLog,
     service::{
-        Batch, CallScope, Envelope, Mailbox,
+        BATCH, Batch, CallScope, Envelope, Mailbox,
         actor::ServiceMessage,
         incoming::encoded_sends::{EncodedSends, SendRun},
         load::{Shedder, turn_times::TurnTimes},
@@ -112,7 +112,7 @@ struct Queue {
     overtaking: Vec<u64>,
     /// Buffers of finished batches, for reuse. Dropped when the service is idle.
     spare_buffers: Vec<VecDeque<Envelope>>,
-    /// Whether it keeps a buffer of one call while it is idle. An entity does not, since there may be very many of them.
+    /// Whether it keeps the buffer of one batch while it is idle. An entity does not, since there may be very many of them.
     keeps_idle_buffer: bool,
     idle_buffer: Option<VecDeque<Envelope>>,
     /// When the calls that the actor is processing were queued.
@@ -310,8 +310,10 @@ impl Inbox {
         match queue.waiting.back_mut() {
             Some(last) if last.can_take(scope, 1, now) => last.calls.push_back(envelope),
             _ => {
+                // A burst fills one batch after another, and growing each buffer would hold the lock for long.
+                let expected = queue.waiting.back().map_or(1, |last| last.calls.len().clamp(1, BATCH));
                 let mut calls = queue.spare_buffer();
-                calls.reserve_exact(1);
+                calls.reserve_exact(expected);
                 calls.push_back(envelope);
                 queue.waiting.push_back(Batch::new(Arc::clone(scope), calls, now));
             }
@@ -388,7 +390,7 @@ impl Inbox {
             self.throughput.nanos_per_call.store(queue.recent.nanos_per_call(), Relaxed);
         }
         if queue.waiting.is_empty() {
-            if queue.keeps_idle_buffer && buffer.capacity() == 1 {
+            if queue.keeps_idle_buffer && (1..=BATCH).contains(&buffer.capacity()) {
                 queue.idle_buffer = Some(buffer);
             }
             self.become_idle(queue);
