@@ -180,7 +180,7 @@ impl ServiceState {
     }
 
     /// Whether any call is running on the state.
-    pub(super) fn is_used(&mut self) -> bool {
+    pub(super) fn is_used(&self) -> bool {
         self.runner.must_wait_for_handlers()
     }
 }

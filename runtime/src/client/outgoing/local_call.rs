@@ -99,9 +99,9 @@ where
                 return self.attempt_once(&node, attempts.terms, Instant::now())?.await;
             };
             let at = Destination::local(&node, C::METHODS[attempts.terms.method].idempotent);
-            let (local, mut answer) = (Arc::clone(&self.local), None);
+            let mut answer = None;
             let reply_source = match self.queue(&node, &mut attempts.terms, Instant::now()) {
-                Ok(queued) => {
+                Ok((local, queued)) => {
                     let attempt = timeout_at(attempts.deadline(), queued).map(|ended| {
                         result(&local, ended).store_reply(&mut answer, answer::of_result::<C, _, _>)
                     });
@@ -128,8 +128,7 @@ where
         mut terms: CallTerms,
         now: Instant,
     ) -> Result<impl Future<Output = CallResult<R>> + use<C, A, R>, Failure> {
-        let local = Arc::clone(&self.local);
-        let queued = self.queue(node, &mut terms, now)?;
+        let (local, queued) = self.queue(node, &mut terms, now)?;
         Ok(timeout_at(terms.deadline(), queued).map(move |ended| {
             let ended = result(&local, ended);
             terms.record_attempt_end(ended.report, ended.result.as_ref().map(answer::of_result::<C, _, _>));
@@ -137,13 +136,17 @@ where
         }))
     }
 
+    /// Returns the endpoint, and the wait for its reply.
     #[inline]
     fn queue(
         self,
         node: &NodeInner,
         terms: &mut CallTerms,
         now: Instant,
-    ) -> Result<impl Future<Output = LocalAnswer<R::Value, R::Error>> + Send + use<C, A, R>, Failure> {
+    ) -> Result<
+        (Arc<Endpoint>, impl Future<Output = LocalAnswer<R::Value, R::Error>> + Send + use<C, A, R>),
+        Failure,
+    > {
         let (to, answer) = oneshot::channel();
         let conditions = Conditions::call(terms.deadline(), terms.begin_attempt(Choice::local(node)));
         let call = (self.make)(self.arguments, Reply::local(to));
@@ -152,7 +155,7 @@ where
         if let Err(failure) = &queued {
             terms.record_attempt_end(Some(HandlerReport::NONE), Err(failure));
         }
-        queued
+        Ok((self.local, queued?))
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, Ordering, fence},
     },
     task::Poll,
 };
@@ -323,8 +323,11 @@ impl CallRunner {
     }
 
     /// Whether a `&self` handler is still using the state. After a panic, the service stops without waiting.
-    pub(super) fn must_wait_for_handlers(&mut self) -> bool {
-        Arc::get_mut(&mut self.service).is_none() && !self.run_state.has_panicked.load(Ordering::Acquire)
+    pub(super) fn must_wait_for_handlers(&self) -> bool {
+        let is_shared = Arc::strong_count(&self.service) > 1;
+        // A handler that has panicked sets the flag before it releases the state, so later checks see the flag.
+        fence(Ordering::Acquire);
+        is_shared && !self.run_state.has_panicked.load(Ordering::Acquire)
     }
 
     /// Exclusive access to the state. No `&self` call may be running.
