@@ -69,7 +69,12 @@ impl CallRunner {
                 Next::Turn(turn) if turn.method.exclusive => {
                     self.check_intact()?;
                     let state = StateRef::Exclusive(self.exclusive_state().as_any_mut());
-                    time_limit::around(&core, scope.run(turn, state, &incarnation)).await?;
+                    // The future is large, so it is only moved if there is a limit.
+                    if core.blocking.timeout.is_some() {
+                        time_limit::apply(&core, Box::pin(scope.run(turn, state, &incarnation))).await?;
+                    } else {
+                        scope.run(turn, state, &incarnation).await?;
+                    }
                 }
                 Next::Turn(turn) => self.start_shared_own_turn(turn)?,
                 Next::AfterReaders(method) => {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either};
+use futures_util::future::BoxFuture;
 use ractor::ActorProcessingErr;
 use tokio::time::timeout;
 
@@ -19,18 +19,6 @@ pub(super) fn apply<'a, T: Send + 'a>(core: &'a ServiceCore, work: Work<'a, T>) 
     match core.blocking.timeout {
         None => work,
         Some(limit) => within(limit, core, work),
-    }
-}
-
-/// Like [`apply`], but boxes the work only if there is a limit.
-#[inline]
-pub(super) fn around<'a, T: Send + 'a>(
-    core: &'a ServiceCore,
-    work: impl Future<Output = Result<T, ActorProcessingErr>> + Send + 'a,
-) -> impl Future<Output = Result<T, ActorProcessingErr>> {
-    match core.blocking.timeout {
-        None => Either::Left(work),
-        Some(limit) => Either::Right(within(limit, core, Box::pin(work))),
     }
 }
 
