@@ -91,8 +91,6 @@ pub(crate) struct ManagerParts {
 enum Event {
     /// The claim finished: the other instances released the key, or one of them owns it.
     Claimed(Arc<str>, Result<HeldKey, Failure>),
-    /// The entity is ready for calls.
-    Started(Arc<str>),
     /// Another instance replied to the takeover query with this sequence number. A takeover query asks which
     /// of this instance's keys the other instance took over.
     Answered { node: NodeId, number: u64, takeovers: Option<Takeovers> },
@@ -113,6 +111,9 @@ struct ManagerSignals {
     /// Blocks the entities while their state may be stale.
     gate: Gate,
     unused: Arc<UnusedEntities>,
+    /// The entities that have become ready for calls since the manager last woke. They do not wake it: together with
+    /// the first reply, that would wake a second thread.
+    started: Mutex<Vec<Arc<str>>>,
     /// Notified when the last entity has stopped during shutdown.
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
@@ -138,8 +139,8 @@ pub(crate) fn manage(parts: Arc<ManagerParts>) -> Work {
         // instance will own.
         core.keys().wait_for_mesh().await;
         let (sender, events) = mpsc::channel(manager::EVENTS);
-        let (gate, unused, stop) = Default::default();
-        let signals = Arc::new(ManagerSignals { events: sender, gate, unused, stop });
+        let (gate, unused, started, stop) = Default::default();
+        let signals = Arc::new(ManagerSignals { events: sender, gate, unused, started, stop });
         let recipient: Arc<dyn Recipient> = Arc::<ManagerSignals>::clone(&signals);
         parts.inbox.attach(Mailbox::Recipient(Arc::downgrade(&recipient)));
         core.host.set_ready(&core, true)?;

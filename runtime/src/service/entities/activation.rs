@@ -208,8 +208,7 @@ impl Activation {
         self.inbox.attach(self.mailbox());
         self.task_state.lock().is_fenced =
             self.core.activation.as_ref().is_some_and(|activation| activation.uses_epoch.load(Acquire));
-        // Ignore a send error, which means that the service has stopped.
-        drop(self.signals.events.send(Event::Started(Arc::clone(&self.key))).await);
+        self.signals.started.lock().push(Arc::clone(&self.key));
         Ok(())
     }
 

@@ -84,6 +84,14 @@ pub(super) struct EntityManager {
     busy_keys: Option<Arc<KeySketch>>,
 }
 
+/// Why the manager has woken.
+enum Wakeup {
+    Event(Event),
+    MeshChanged,
+    Due,
+    Called,
+}
+
 impl EntityManager {
     pub(super) fn new(
         parts: Arc<ManagerParts>,
@@ -123,14 +131,21 @@ impl EntityManager {
             self.review();
             let due =
                 [self.passivations.next_at(), self.reloads.next_at(), self.checks.first().map(|(at, _)| *at)];
-            tokio::select! {
+            let wakeup = tokio::select! {
                 biased;
-                Some(event) = self.events.recv() => self.handle(event),
-                () = changes.changed() => {
+                Some(event) = self.events.recv() => Wakeup::Event(event),
+                () = changes.changed() => Wakeup::MeshChanged,
+                () = sleep_until(due.into_iter().flatten().fold(next_sweep, Instant::min)) => Wakeup::Due,
+                () = signals.unused.called.notified() => Wakeup::Called,
+            };
+            self.record_starts();
+            match wakeup {
+                Wakeup::Event(event) => self.handle(event),
+                Wakeup::MeshChanged => {
                     self.stop_foreign_entities();
                     self.wake_singleton();
                 }
-                () = sleep_until(due.into_iter().flatten().fold(next_sweep, Instant::min)) => {
+                Wakeup::Due => {
                     let now = Instant::now();
                     self.check_deadlines(now);
                     if now >= next_sweep {
@@ -139,7 +154,7 @@ impl EntityManager {
                         self.wake_singleton();
                     }
                 }
-                () = signals.unused.called.notified() => self.dispatch_queued_calls(),
+                Wakeup::Called => self.dispatch_queued_calls(),
             }
             self.start_passivations();
             self.parts.activations.count(self.entities.len(), self.passivations.unsaved());
@@ -149,6 +164,15 @@ impl EntityManager {
                 // Ignore a send error, since the node may have stopped waiting.
                 let _gone = stopped.send(());
             }
+        }
+    }
+
+    /// Must precede the handling of each event, which may be the end of an activation that has just started.
+    fn record_starts(&mut self) {
+        let started = std::mem::take(&mut *self.signals.started.lock());
+        for key in started {
+            self.entities.get_mut(&key).into_iter().for_each(Entity::started);
+            self.reschedule_check(&key, None);
         }
     }
 
@@ -358,10 +382,6 @@ impl EntityManager {
     fn handle(&mut self, event: Event) {
         match event {
             Event::Claimed(key, claimed) => self.claimed(&key, claimed),
-            Event::Started(key) => {
-                self.entities.get_mut(&key).into_iter().for_each(Entity::started);
-                self.reschedule_check(&key, None);
-            }
             Event::Answered { node, number, takeovers } => self.answered(node, number, takeovers),
             Event::Ended(key, ended) => self.ended(&key, ended),
             Event::StopDeferred(key, failed) => self.stop_deferred(&key, failed),
