@@ -35,7 +35,7 @@ struct Args {
     #[arg(long, value_delimiter = ',', default_values_t = Scenario::value_variants().to_vec(), value_enum)]
     scenarios: Vec<Scenario>,
     /// Number of times to measure each cell; the results are medians.
-    #[arg(long, default_value = "7")]
+    #[arg(long, default_value = "5")]
     rounds: NonZeroU32,
     /// Operations per measurement, instead of each workload's own number.
     #[arg(long)]
