@@ -17,6 +17,7 @@ macro_rules! on_both_runtimes {
     )+};
 }
 
+mod actors;
 mod authorize;
 mod backpressure;
 mod balancing;

@@ -189,9 +189,7 @@ async fn a_handler_can_send_after_its_deadline() {
 async fn the_sends_of_a_start_run_on_its_own_instance_once_it_is_ready() {
     for way in WAYS {
         let (mesh, walker) = (TestMesh::new(), Walker::default());
-        let first = mesh.node("node-0").serve(walker.server()).start().await.unwrap();
-        let second = mesh.node("second").start().await.unwrap();
-        watch::endpoints(&second, SERVICE, 1).await;
+        let node = mesh.node("node-0").start().await.unwrap();
         let warm_up = async |with: WarmUp| {
             for number in [1, 2, 3] {
                 with.client::<StepsClient>().note(number).await?;
@@ -205,11 +203,28 @@ async fn the_sends_of_a_start_run_on_its_own_instance_once_it_is_ready() {
             Ok::<_, Failure>(())
         };
         let server = walker.server().queue(2).dependency(way).ready_when(warm_up).started(started);
-        let _served = second.serve(server).await.unwrap();
+        let _served = node.serve(server).await.unwrap();
         walker.has_seen(6, &format!("{way:?}")).await;
-        assert_eq!(*walker.seen.lock(), [9, 1, 2, 3, 4, 0].map(|number| (number, "second".to_owned())));
-        TestMesh::shut_down([first, second]).await;
+        assert_eq!(walker.numbers(), [9, 1, 2, 3, 4, 0]);
+        node.shutdown().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_sends_of_a_start_go_to_another_instance_unless_they_refer_to_their_own() {
+    let (mesh, walker) = (TestMesh::new(), Walker::default());
+    let first = mesh.node("node-0").serve(walker.server()).start().await.unwrap();
+    let second = mesh.node("second").start().await.unwrap();
+    watch::endpoints(&second, SERVICE, 1).await;
+    let warm_up = async |with: WarmUp| with.client::<StepsClient>().note(1).await;
+    let started = async |_walker: &mut Walker, cx: &Context| {
+        sleep(secs(1)).await;
+        send_step(cx, Way::Referred, 0, SERVICE).await
+    };
+    let _served = second.serve(walker.server().ready_when(warm_up).started(started)).await.unwrap();
+    walker.has_seen(2, "both sends run").await;
+    assert_eq!(*walker.seen.lock(), [(1, "node-0".to_owned()), (0, "second".to_owned())]);
+    TestMesh::shut_down([first, second]).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,6 +66,11 @@ impl OutputGate {
         self.0.lock().failed.clone()
     }
 
+    /// Set if the last turn will never end.
+    pub(crate) fn abandoned(&self) -> Option<Failure> {
+        self.0.lock().abandoned.clone()
+    }
+
     /// Records that all turns up to this one are stored.
     pub(crate) fn store(&self, turn: u64) {
         self.change(|progress| progress.stored = progress.stored.max(turn));

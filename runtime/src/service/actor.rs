@@ -27,7 +27,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
 use ractor::ActorProcessingErr;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     service::{
@@ -36,7 +36,7 @@ use crate::{
             factory::{FactoryFailure, StateDefinition},
             panic::panicked,
             runner::CallRunner,
-            taken_batch::TakenBatch,
+            taken_batch::{FrontCalls, TakenBatch},
         },
         incarnation::IncarnationGuard,
         lifecycle::Lifecycle,
@@ -118,14 +118,15 @@ impl ServiceState {
 
     /// Runs a round of own turns, and then one batch of calls.
     async fn work(&mut self) -> Result<(), ActorProcessingErr> {
+        let postponed = self.runner.postponed.take();
         let mut taken = self.runner.take_calls(usize::MAX);
         // Checked after the calls are taken, so that none overtakes a message that was sent before it.
         if self.runner.incarnation().has_turns() {
-            taken = Box::pin(self.run_own_turns(taken)).await?;
+            taken = Box::pin(self.run_own_turns(taken, postponed)).await?;
         }
         let has_calls = match taken {
             Some(taken) => self.runner.run_calls(taken).await?,
-            None => false,
+            None => self.runner.postponed.is_some(),
         };
         let incarnation = self.runner.incarnation();
         if has_calls || incarnation.has_turns() {
@@ -136,19 +137,33 @@ impl ServiceState {
     }
 
     /// Runs the own turns that precede the `next` calls, and returns those calls. They wait in the queue meanwhile.
+    ///
+    /// If a turn has had to wait, the calls are postponed, because an entity must check its state again. Postponed calls wait for
+    /// no further round, or a series of slow turns would starve them.
     async fn run_own_turns(
         &mut self,
-        next: Option<TakenBatch>,
+        mut next: Option<TakenBatch>,
+        postponed: Option<FrontCalls>,
     ) -> Result<Option<TakenBatch>, ActorProcessingErr> {
+        if let Some((taken, postponed)) = next.as_mut().zip(postponed)
+            && taken.batch.queued_at == postponed.queued_at
+        {
+            taken.keep_first(postponed.count);
+            return Ok(next);
+        }
         let incarnation = Arc::clone(self.runner.incarnation());
-        let calls = next.as_ref().map(|next| (next.batch.len(), next.batch.queued_at));
+        let calls = next.as_ref().map(TakenBatch::front_calls);
         if let Some(next) = next {
             self.runner.return_calls(next);
         }
-        let round = incarnation.begin_round(calls.map_or_else(Instant::now, |(_, queued_at)| queued_at));
-        self.runner.run_own_turns(round, calls.is_none()).await?;
+        let round = incarnation.begin_round(calls.map_or_else(Instant::now, |calls| calls.queued_at));
+        let has_waited = self.runner.run_own_turns(round, calls.is_none()).await?;
         incarnation.end_round();
-        Ok(calls.and_then(|(count, _)| self.runner.take_calls(count)))
+        if has_waited {
+            self.runner.postponed = calls;
+            return Ok(None);
+        }
+        Ok(calls.and_then(|calls| self.runner.take_calls(calls.count)))
     }
 
     /// Runs the messages that were accepted, and then the `stopping` jobs, for up to `limit`. The inner error is the failure
@@ -163,24 +178,23 @@ impl ServiceState {
         // A turn that is dropped halfway loses the state.
         let last_turns = timeout(limit, self.runner.run_own_turns(round, false));
         last_turns.map(|ran| ran.map_err(|_elapsed| format!("its last messages: {}", too_slow()))).await??;
+        // The `stopping` jobs fail if a turn still shares the state.
+        let _late = timeout_at(deadline, self.runner.wait_for_own_readers()).await;
         let mut result = Ok(());
         for job in &self.lifecycle.stopping {
-            let ran = match tokio::time::timeout_at(deadline, self.runner.run_job(job)).await {
+            let ran = match timeout_at(deadline, self.runner.run_job(job)).await {
                 Ok(ran) => ran?,
                 Err(_elapsed) => Err(too_slow()),
             };
-            result = result
-                .and(ran.inspect_err(|why| self.runner.core.report_failed_job(job.name(), why.clone())));
+            if let Err(why) = &ran {
+                self.runner.core.report_failed_job(job.name(), why.clone());
+            }
+            result = result.and(ran);
             if result.is_err() && self.runner.core.entity().is_some() {
                 self.runner.incarnation().cancel_stop();
                 break;
             }
         }
         Ok(result)
-    }
-
-    /// Whether any call is running on the state.
-    pub(super) fn is_used(&self) -> bool {
-        self.runner.must_wait_for_handlers()
     }
 }

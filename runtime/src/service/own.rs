@@ -118,7 +118,7 @@ where
 {
     let method = method_of_job::<S, Form, M, J>(incarnation);
     let turn = OwnTurn::bare(method, Box::new(move |state, cx| job.start(state, cx, message)));
-    turn.as_work(incarnation, current_trace(incarnation))
+    turn.into_work(incarnation, current_trace(incarnation))
 }
 
 impl ServiceCore {
@@ -129,7 +129,7 @@ impl ServiceCore {
         body: Body,
     ) -> Result<Result<(), String>, Failure> {
         let incarnation = self.incarnation.lock().clone().ok_or_else(Incarnation::ended_failure)?;
-        let mut turn = OwnTurn::bare(method, body).as_work(&incarnation, None);
+        let mut turn = OwnTurn::bare(method, body).into_work(&incarnation, None);
         let result = turn.watch();
         incarnation.tell(turn)?;
         result.await.map_err(|_dropped| Incarnation::ended_failure())

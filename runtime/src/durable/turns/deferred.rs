@@ -3,7 +3,7 @@
 //! The turn that defers a reply commits like any other, so a repeat of its idempotency key must not run it again. It
 //! stores a failure under the key, which the answer replaces.
 
-use std::{future::poll_fn, sync::Arc};
+use std::sync::Arc;
 
 use super::{
     entity::Entity,
@@ -60,16 +60,20 @@ pub(super) fn hold(
         Box::pin(async move {
             answer(cx).await;
             let Some(mut reply) = reply.hold(&entity.gate).map(|reply| reply.traced(cx)) else { return };
-            // The turn that has sent the reply may still be running.
-            let turn = entity.gate.begun();
-            if let Err(failure) = poll_fn(|task| entity.gate.poll_stored(turn, task)).await {
-                return reply.release(Err(failure));
-            }
+            // Nothing waits from here on, so a caller that leaves cannot keep the answer from its key.
             let stored =
                 once.map(|(once, keeping)| once.finish(HeldReply::result(&mut reply), keeping, &entity, cx));
             let mut inner = entity.inner.lock();
-            store_replies(&entity, &mut inner, stored.unwrap_or_default());
-            entity.commit(inner, Some(reply));
+            if let Some(failure) = entity.gate.abandoned() {
+                drop(inner);
+                reply.release(Err(failure));
+            } else if inner.effects.is_some() {
+                // The running turn may be the one that has sent the reply.
+                inner.deferred.push((reply, stored.unwrap_or_default()));
+            } else {
+                store_replies(&entity, &mut inner, stored.unwrap_or_default());
+                entity.commit(inner, Some(reply));
+            }
         })
     }));
 }

@@ -65,6 +65,8 @@ pub(in crate::durable) struct Inner {
     pub(in crate::durable) baseline: Bytes,
     /// The effects of the running turn, if there is one.
     pub(in crate::durable) effects: Option<Effects>,
+    /// The deferred replies that wait for the end of that turn, each with what is stored for its key.
+    pub(in crate::durable) deferred: Vec<(HeldReply, Vec<StoredReply>)>,
     pub(in crate::durable) next: NextCommit,
     /// The number of commits that are queued or in flight.
     commits: u8,
@@ -178,8 +180,9 @@ impl Entity {
         mut inner: MutexGuard<'_, Inner>,
         reply: Option<HeldReply>,
     ) {
-        inner.next.held_bytes += reply.as_ref().map_or(0, HeldReply::bytes);
-        inner.next.held.extend(reply);
+        if let Some(reply) = reply {
+            inner.next.hold(reply);
+        }
         let is_queued = std::mem::replace(&mut inner.next.is_queued, true);
         inner.commits += u8::from(!is_queued);
         drop(inner);
@@ -233,6 +236,11 @@ pub(in crate::durable) async fn ready_entity(cx: &Context) -> Result<&Arc<Entity
 }
 
 impl NextCommit {
+    pub(super) fn hold(&mut self, reply: HeldReply) {
+        self.held_bytes += reply.bytes();
+        self.held.push(reply);
+    }
+
     const fn is_full(&self) -> bool {
         self.held.len() >= HELD_MAX || self.replies.len() >= HELD_MAX || self.held_bytes >= HELD_BYTES_MAX
     }

@@ -128,8 +128,12 @@ impl<'a> Turn<'a> {
         }
         apply(&mut inner, effects, new_state, turn);
         entity.set_timer(&mut inner);
-        let has_output = reply.is_some() || !stored.is_empty();
+        let has_output = reply.is_some() || !stored.is_empty() || !inner.deferred.is_empty();
         store_replies(entity, &mut inner, stored);
+        for (reply, stored) in std::mem::take(&mut inner.deferred) {
+            store_replies(entity, &mut inner, stored);
+            inner.next.hold(reply);
+        }
         if has_output || inner.next.is_changed || entity.gate.stored() + 1 < turn {
             entity.commit(inner, reply);
         } else {
@@ -164,9 +168,10 @@ impl Drop for Turn<'_> {
             self.record_error(&why);
         }
         self.entity.discard();
-        self.entity
-            .gate
-            .abandon(Failure::unknown(Reason::Unavailable, "the entity's last change was not stored"));
+        let failure = Failure::unknown(Reason::Unavailable, "the entity's last change was not stored");
+        self.entity.gate.abandon(failure.clone());
+        let deferred = std::mem::take(&mut self.entity.inner.lock().deferred);
+        deferred.into_iter().for_each(|(reply, _)| reply.release(Err(failure.clone())));
         let mut inner = self.entity.inner.lock();
         // Store the backoff that the reminder got before it ran.
         if inner.effects.take().is_some_and(|effects| effects.reminder.is_some()) {

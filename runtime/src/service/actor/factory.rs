@@ -17,9 +17,12 @@ pub type FactoryResult<S> = Result<S, Box<dyn Error + Send + Sync>>;
 /// Creates a state, or returns an error message.
 pub(crate) enum Factory<S> {
     /// Gets the entity's key, which is empty for a service without entities.
-    Plain(Box<dyn Fn(&str) -> Result<S, String> + Send + Sync>),
-    Async(Box<dyn Fn(Context) -> BoxFuture<'static, Result<S, String>> + Send + Sync>),
+    Plain(Box<PlainFactory<S>>),
+    Async(Box<AsyncFactory<S>>),
 }
+
+type PlainFactory<S> = dyn Fn(&str) -> Result<S, String> + Send + Sync;
+type AsyncFactory<S> = dyn Fn(Context) -> BoxFuture<'static, Result<S, String>> + Send + Sync;
 
 /// The factory and the jobs of a state.
 pub(crate) struct StateDefinition {

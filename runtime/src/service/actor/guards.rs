@@ -1,7 +1,10 @@
 //! Drop guards of a running handler: one releases the service state, and one reports the outcomes of one-way
 //! sends.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicUsize},
+};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -17,6 +20,8 @@ pub(super) struct RunState {
     /// Notified when a `&self` handler has finished.
     pub(super) handler_ended: Notify,
     pub(super) has_panicked: AtomicBool,
+    /// The number of `&self` own turns that are running.
+    pub(super) own_readers: AtomicUsize,
     pub(super) incarnation: Arc<Incarnation>,
     /// The calls of the current batch that have not started yet. The future that runs `&self` handlers (a
     /// [turn](super::shared_turn)) stores them here when it is first polled, and the actor then takes them

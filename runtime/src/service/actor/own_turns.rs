@@ -2,6 +2,7 @@
 
 use std::{
     future::poll_fn,
+    mem::DropGuard,
     pin::pin,
     sync::{Arc, atomic::Ordering},
 };
@@ -48,6 +49,7 @@ struct TurnScope {
 
 impl CallRunner {
     /// Runs a round of own turns. It goes on with new messages only if `may_extend`, and while that delays nothing else.
+    /// Returns whether it has had to wait.
     ///
     /// # Errors
     /// A turn or a handler panicked.
@@ -55,7 +57,7 @@ impl CallRunner {
         &mut self,
         mut round: Round,
         may_extend: bool,
-    ) -> Result<(), ActorProcessingErr> {
+    ) -> Result<bool, ActorProcessingErr> {
         let incarnation = Arc::clone(self.incarnation());
         let core = Arc::clone(&self.core);
         let mut scope = TurnScope::new(self.own_scope(), &incarnation, self.around_turn);
@@ -86,10 +88,18 @@ impl CallRunner {
             turns += 1;
             consume_budget().await;
         }
-        Ok(())
+        Ok(scope.has_waited)
     }
 
-    /// Starts a `&self` turn, which continues in a task if it has to wait.
+    /// Waits for the `&self` turns that are still running, but not for calls.
+    pub(super) async fn wait_for_own_readers(&self) {
+        while self.run_state.own_readers.load(Ordering::Acquire) > 0 {
+            self.run_state.handler_ended.notified().await;
+        }
+    }
+
+    /// Starts a `&self` turn, which continues in a task if it has to wait. It has no deadline, so that task ends with the
+    /// state.
     fn start_shared_own_turn(&mut self, turn: OwnTurn) -> Result<(), ActorProcessingErr> {
         let incarnation = Arc::clone(self.incarnation());
         let mut scope = TurnScope::new(self.own_scope(), &incarnation, self.around_turn);
@@ -97,12 +107,16 @@ impl CallRunner {
         let in_progress = incarnation.count_in_progress();
         let mut turn = Turn::new(async move {
             let (held, _in_progress) = (held, in_progress);
+            held.run_state.own_readers.fetch_add(1, Ordering::Relaxed);
+            let _reading = DropGuard::new(&held.run_state.own_readers, |readers| {
+                readers.fetch_sub(1, Ordering::Release);
+            });
             let result = scope.run(turn, StateRef::Shared(held.state().as_any()), &incarnation).await;
             held.run_state.has_panicked.fetch_or(result.is_err(), Ordering::Release);
             result.is_ok()
         });
         if shared_turn::start(&mut turn).is_pending() {
-            shared_turn::spawn(turn, &self.core, self.incarnation().actor.clone());
+            shared_turn::spawn(turn, &self.core.tasks, self.incarnation().actor.clone());
         }
         self.check_intact()
     }

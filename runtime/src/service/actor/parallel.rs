@@ -185,7 +185,7 @@ impl Parallel {
             match shared_turn::start(&mut turn) {
                 Poll::Ready(true) => {}
                 Poll::Ready(false) => shared_turn::report_panic(&actor),
-                Poll::Pending => shared_turn::spawn(turn, &core, actor),
+                Poll::Pending => shared_turn::spawn(turn, &core.calls, actor),
             }
             let ended = Instant::now();
             self.record(ended - began, 1);

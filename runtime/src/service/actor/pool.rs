@@ -62,14 +62,14 @@ pub(crate) async fn run(instance: Arc<Instance>, size: usize) -> Result<(), Acto
     instance.accept_calls(&messages)?;
     loop {
         tokio::select! {
-                   biased;
-                   Some((index, event)) = pool.events.recv() => pool.handle(index, event)?,
-                   message = messages.next() => match message {
-                       ServiceMessage::Stop(stopped) => pool.stop(ServiceMessage::Stop, stopped).await,
-        ServiceMessage::Halt(halted) => pool.stop(ServiceMessage::Halt, halted).await,
-                       _ => pool.call_queued.notify_one(),
-                   },
-               }
+            biased;
+            Some((index, event)) = pool.events.recv() => pool.handle(index, event)?,
+            message = messages.next() => match message {
+                ServiceMessage::Stop(stopped) => pool.stop(ServiceMessage::Stop, stopped).await,
+                ServiceMessage::Halt(halted) => pool.stop(ServiceMessage::Halt, halted).await,
+                _ => pool.call_queued.notify_one(),
+            },
+        }
     }
 }
 

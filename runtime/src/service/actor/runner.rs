@@ -11,7 +11,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering, fence},
+        atomic::{AtomicBool, AtomicUsize, Ordering, fence},
     },
     task::Poll,
 };
@@ -35,7 +35,7 @@ use crate::{
             panic::{panicked, poll_caught},
             parallel::{Parallel, Placement},
             shared_turn::{self, Turn},
-            taken_batch::TakenBatch,
+            taken_batch::{FrontCalls, TakenBatch},
             time_limit,
         },
         incarnation::{Incarnation, IncarnationGuard},
@@ -66,6 +66,8 @@ pub(crate) struct CallRunner {
     last_method: usize,
     /// When that call has ended, if its handler has read the clock.
     ended_at: Option<Instant>,
+    /// The calls that are back in the queue, although the own turns before them have run.
+    pub(super) postponed: Option<FrontCalls>,
     /// The scope of jobs and own turns. `None` until the first of them.
     own_scope: Option<Arc<CallScope>>,
     pub(super) around_turn: Option<AroundTurn>,
@@ -84,6 +86,7 @@ impl CallRunner {
         let run_state = RunState {
             handler_ended: Notify::new(),
             has_panicked: AtomicBool::new(false),
+            own_readers: AtomicUsize::new(0),
             incarnation: Arc::clone(&life.incarnation),
             remaining_batch: Mutex::new(None),
         };
@@ -100,6 +103,7 @@ impl CallRunner {
             keyed: None,
             last_method: 0,
             ended_at: None,
+            postponed: None,
             own_scope: None,
             around_turn,
             _loss: loss,
@@ -253,7 +257,7 @@ impl CallRunner {
         match polled {
             Poll::Ready(true) => self.spare_future = Some(turn),
             Poll::Ready(false) => return Err(panicked()),
-            Poll::Pending => shared_turn::spawn(turn, &self.core, self.incarnation().actor.clone()),
+            Poll::Pending => shared_turn::spawn(turn, &self.core.calls, self.incarnation().actor.clone()),
         }
         Ok(rest)
     }
@@ -269,6 +273,7 @@ impl CallRunner {
         next: &'static str,
     ) -> Result<(), ActorProcessingErr> {
         if self.must_wait_for_handlers() {
+            self.postponed = Some(taken.front_calls());
             taken.hand_back();
             taken.now = None;
             let waiting = Box::pin(self.wait_for_handlers(next).map(Ok));

@@ -19,7 +19,7 @@ use tokio_util::sync::ReusableBoxFuture;
 use crate::{
     call::inherited::{Allowance, Inherited},
     service::{
-        Context, Mailbox, Serve, ServiceCore,
+        Context, Mailbox, Serve,
         actor::{
             ServiceMessage, deferred,
             guards::{SharedStateGuard, StartedOneWays},
@@ -30,7 +30,7 @@ use crate::{
         inbox::parking::OccupiedSlot,
         load::running::RunningCall,
     },
-    task,
+    task::{self, Tasks},
 };
 
 /// How long a `&self` handler may run past its deadline. Callers check their deadlines periodically. The
@@ -138,8 +138,8 @@ pub(super) fn start(turn: &mut Turn) -> Poll<bool> {
 }
 
 /// Continues a turn whose handler has to wait, in a task that polls it with a real waker.
-pub(super) fn spawn(turn: Turn, core: &ServiceCore, actor: Mailbox) {
-    task::spawn_in(&core.calls, async move {
+pub(super) fn spawn(turn: Turn, tasks: &Tasks, actor: Mailbox) {
+    task::spawn_in(tasks, async move {
         if !turn.await {
             report_panic(&actor);
         }

@@ -31,6 +31,13 @@ pub(super) struct TakenBatch {
     pub(super) now: Option<Instant>,
 }
 
+/// Identifies calls at the front of the queue, whose batch later calls may join.
+#[derive(Clone, Copy)]
+pub(super) struct FrontCalls {
+    pub(super) count: usize,
+    pub(super) queued_at: Instant,
+}
+
 impl TakenBatch {
     pub(super) const fn new(inbox: Arc<Inbox>, batch: Batch, now: Instant) -> Self {
         Self {
@@ -64,6 +71,11 @@ impl TakenBatch {
         split.is_split = true;
         (self.now, split.now) = (None, None);
         split
+    }
+
+    /// The calls that have not started.
+    pub(super) fn front_calls(&self) -> FrontCalls {
+        FrontCalls { count: self.batch.len(), queued_at: self.batch.queued_at }
     }
 
     /// Returns all but the first `count` calls to the queue.

@@ -246,7 +246,8 @@ impl Activation {
     /// stopped.
     async fn stop(&self, service_state: &mut ServiceState) -> Result<bool, ActorProcessingErr> {
         let waiter = self.waiter(self.task_state.lock().stopping_hook.clone());
-        let failed = if self.inbox.waiting() > 0 || service_state.is_used() {
+        let usage = self.core.activation.as_ref().and_then(|activation| activation.usage.upgrade());
+        let failed = if usage.is_some_and(|usage| usage.has_calls()) {
             None
         } else {
             match waiter.run(service_state.stop(STOPPING_HOOK_TIMEOUT)).await? {

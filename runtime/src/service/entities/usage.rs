@@ -73,6 +73,11 @@ impl Usage {
         WorkGuard(Weak::clone(usage))
     }
 
+    /// Whether calls are queued, running or waiting for their deferred replies.
+    pub(super) fn has_calls(&self) -> bool {
+        self.users.lock().calls > 0
+    }
+
     /// When the entity became idle. `None` while it has calls or work.
     pub(super) fn idle_since(&self) -> Option<Instant> {
         let users = self.users.lock();

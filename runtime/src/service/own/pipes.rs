@@ -87,7 +87,7 @@ impl Outlet {
     }
 
     fn turn(&self, body: Body, trace: Option<(Trace, u32)>) -> OwnTurn {
-        OwnTurn::bare(self.method, body).as_work(&self.incarnation, trace).unless_cancelled(&self.cancel)
+        OwnTurn::bare(self.method, body).into_work(&self.incarnation, trace).unless_cancelled(&self.cancel)
     }
 
     /// Starts the task that `create` makes of this outlet.

@@ -53,7 +53,7 @@ impl OwnTurn {
 
     /// Makes the turn keep an entity active, and continue `trace`.
     #[inline]
-    pub(super) fn as_work(mut self, incarnation: &Incarnation, trace: Option<(Trace, u32)>) -> Self {
+    pub(super) fn into_work(mut self, incarnation: &Incarnation, trace: Option<(Trace, u32)>) -> Self {
         if incarnation.usage.is_some() || trace.is_some() {
             let work = incarnation.usage.as_ref().map(Usage::begin_work);
             self.extras = Some(Box::new(Extras { trace, _work: work, ..Extras::default() }));

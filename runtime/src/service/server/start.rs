@@ -96,7 +96,8 @@ impl Definition {
             watchdogs,
         );
         let address = ServiceCore::new_address(&*host);
-        let executor = self.executor(&*host);
+        // An actor's handle spawns from any thread, also from one without a runtime.
+        let executor = self.executor(&*host).or(Executor::current());
         let core = Arc::new(ServiceCore::from(ServiceFields {
             name,
             address,

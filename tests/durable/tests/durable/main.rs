@@ -15,6 +15,7 @@ mod lookups;
 mod mistakes;
 mod once;
 mod orders;
+mod own_turns;
 mod ownership;
 mod processes;
 mod raw;
