@@ -79,6 +79,7 @@ impl Caller<'_> {
             4 => return fetch(ledger, client, limit, millis).await,
             5 => return store(ledger, client, limit, millis).await,
             6 => return pinned.call_concurrently(ledger, client, rng, (limit, millis)).await,
+            7 => return defer(ledger, client, limit, millis).await,
             _ => return self.call_protected(limit, rng.random_bool(0.5)).await,
         };
         // The ledger has recorded the outcome.
@@ -107,6 +108,20 @@ impl Caller<'_> {
             }
             _ => {}
         }
+    }
+}
+
+/// Checks that a deferred reply answers its own call, and is lost only with its state.
+async fn defer(ledger: &Ledger, client: &WorkClient, limit: Duration, millis: u64) {
+    let call = async |id| client.defer(id, millis).timeout(limit).await.map(|answer| (id, answer));
+    match ledger.call(CallKind::Once, limit, call).await {
+        Ok((id, answer)) if answer != id => {
+            ledger.violate(format!("call {id} got the reply of call {answer}"))
+        }
+        Err(failure) if failure.reason() == Reason::BadReply => {
+            ledger.violate(format!("a deferred reply was forgotten: {failure}"));
+        }
+        _ => {}
     }
 }
 

@@ -7,7 +7,7 @@ use qmesh::testing::{FaultPlan, Link};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 /// Number of kinds of calls. Each seed uses a subset.
-pub(super) const CALL_KINDS: usize = 8;
+pub(super) const CALL_KINDS: usize = 9;
 
 /// A mesh, its load and its faults.
 #[derive(Clone, Debug)]

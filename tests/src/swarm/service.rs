@@ -1,10 +1,10 @@
 //! The service that the swarm calls. Each handler records in the ledger that it started.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::StreamExt as _;
 use qmesh::{
-    Context, Receiver, RestartPolicy, Server,
+    Context, Later, Pipe, Receiver, ReplyTo, RestartPolicy, Server, Timer,
     server::Decision,
     testing::{Ledger, Site},
 };
@@ -25,6 +25,8 @@ pub trait Work {
     /// Runs exclusively, without a response.
     #[oneway]
     async fn note(&mut self, id: u64, millis: u64);
+    /// Runs at most once. Its reply follows a private message, a timer and a pipe.
+    async fn defer(&mut self, cx: &Context, id: u64, millis: u64) -> Later<u64>;
     /// Sends the numbers below `count`, in order.
     async fn fetch(&self, id: u64, count: u64) -> Receiver<u64>;
     /// Returns the number of items that arrived in order.
@@ -41,13 +43,23 @@ pub trait Work {
     async fn archive(&self, cx: &Context, id: u64, count: u64) -> Receiver<u64>;
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Worker {
     /// Identifies the node in the test mesh. The handlers read from it whether a fault slows the node down.
     site: Site,
     ledger: Ledger,
     /// One call in this many panics.
     panics_every: u64,
+    /// The calls that wait for their replies, by id.
+    deferred: BTreeMap<u64, Deferred>,
+}
+
+/// A call that waits for its reply, and the handles of the turns that it has requested.
+#[derive(Debug)]
+struct Deferred {
+    reply: ReplyTo<u64>,
+    timers: [Timer; 2],
+    pipe: Pipe,
 }
 
 /// Creates a server with queue capacity `queue`. Its handlers panic in the fraction `panics` of calls.
@@ -59,8 +71,14 @@ pub(super) fn server(
 ) -> Server<WorkContract, Worker> {
     let panics_every =
         if panics > 0.0 { Duration::from_secs_f64(panics.recip()).as_secs() } else { u64::MAX };
-    let worker = Worker { site: site.clone(), ledger: ledger.clone(), panics_every };
-    let server = WorkServer::new(move || worker.clone()).queue(queue).restart(RestartPolicy::forever());
+    let (site, ledger) = (site.clone(), ledger.clone());
+    let worker = move || Worker {
+        site: site.clone(),
+        ledger: ledger.clone(),
+        panics_every,
+        deferred: BTreeMap::new(),
+    };
+    let server = WorkServer::new(worker).queue(queue).restart(RestartPolicy::forever());
     server.authorize(|caller, _service, method| {
         let is_allowed = !["vault", "archive"].contains(&method) || is_trusted(caller.name());
         if is_allowed { Decision::Allow } else { Decision::Deny }
@@ -95,8 +113,51 @@ impl Worker {
     /// panic again.
     async fn work_or_panic(&self, id: u64, millis: u64) -> u64 {
         self.work(id, millis).await;
-        assert!(!(id + 1).is_multiple_of(self.panics_every), "{EXPECTED_PANIC}");
+        self.maybe_panic(id);
         id
+    }
+
+    fn maybe_panic(&self, id: u64) {
+        assert!(!(id + 1).is_multiple_of(self.panics_every), "{EXPECTED_PANIC}");
+    }
+
+    /// Takes the call that an own turn is for. Each `step` of it panics for other calls.
+    fn resume(&mut self, id: u64, step: u64) -> Option<Deferred> {
+        self.maybe_panic(id + step);
+        let call = self.deferred.remove(&id);
+        if call.is_none() {
+            self.ledger.violate(format!("a turn for call {id} ran after its reply, or on another state"));
+        }
+        call
+    }
+
+    /// Sets two timers that are due together. The first cancels the second.
+    fn set_timers(&mut self, cx: &Context, (id, delay): (u64, Duration)) {
+        let Some(mut call) = self.resume(id, 0) else { return };
+        let me = cx.myself(self);
+        call.timers = [me.tell_after(delay, Self::start_pipe, id), me.tell_after(delay, Self::misfire, id)];
+        self.deferred.insert(id, call);
+    }
+
+    fn start_pipe(&mut self, cx: &Context, id: u64) {
+        let Some(mut call) = self.resume(id, 1) else { return };
+        call.timers.iter_mut().for_each(Timer::cancel);
+        let site = self.site.clone();
+        let work = async move {
+            site.be_slow().await;
+            id
+        };
+        call.pipe = cx.myself(self).pipe(work, Self::send_reply);
+        self.deferred.insert(id, call);
+    }
+
+    fn misfire(&mut self, _cx: &Context, id: u64) {
+        self.ledger.violate(format!("a cancelled timer of call {id} has fired"));
+    }
+
+    fn send_reply(&mut self, _cx: &Context, id: u64) {
+        // The caller may have left, which the ledger knows.
+        let _is_sent = self.resume(id, 2).is_some_and(|call| call.reply.send(id).is_ok());
     }
 }
 
@@ -115,6 +176,16 @@ impl Work for Worker {
 
     async fn note(&mut self, id: u64, millis: u64) {
         self.work_or_panic(id, millis).await;
+    }
+
+    async fn defer(&mut self, cx: &Context, id: u64, millis: u64) -> Later<u64> {
+        self.ledger.began(id);
+        let (reply, later) = qmesh::later();
+        self.deferred.insert(id, Deferred { reply, timers: Default::default(), pipe: Pipe::default() });
+        if let Err(failure) = cx.myself(self).tell(Self::set_timers, (id, Duration::from_millis(millis))) {
+            self.ledger.violate(format!("call {id} could not send a message to its own state: {failure}"));
+        }
+        later
     }
 
     async fn fetch(&self, id: u64, count: u64) -> Receiver<u64> {
