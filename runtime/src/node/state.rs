@@ -346,6 +346,7 @@ impl NodeInner {
     }
 
     /// The executor for the node's own work.
+    #[cfg(any(feature = "console", feature = "run", feature = "stdio"))]
     pub(crate) fn own_executor(&self) -> Executor {
         Executor::of_node(self.runtimes())
     }

@@ -123,6 +123,10 @@ impl Executor {
     }
 
     /// Wraps `work` so that the tasks it spawns run on this executor, wherever it is polled.
+    #[cfg_attr(
+        not(any(test, feature = "console", feature = "telemetry")),
+        expect(dead_code, reason = "only their ports need it")
+    )]
     pub(crate) fn within<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         match self {
             Self::Ambient => Either::Left(work),

@@ -30,6 +30,9 @@ use crate::{
     },
 };
 
+/// The endpoint that has queued a call, and the wait for its reply.
+type Queued<Wait> = Result<(Arc<Endpoint>, Wait), Failure>;
+
 /// Builds the typed call for a local endpoint.
 pub type Make<C, A, R> = fn(A, Reply<<R as Returns>::Value, <R as Returns>::Error>) -> <C as Contract>::Call;
 
@@ -136,17 +139,13 @@ where
         }))
     }
 
-    /// Returns the endpoint, and the wait for its reply.
     #[inline]
     fn queue(
         self,
         node: &NodeInner,
         terms: &mut CallTerms,
         now: Instant,
-    ) -> Result<
-        (Arc<Endpoint>, impl Future<Output = LocalAnswer<R::Value, R::Error>> + Send + use<C, A, R>),
-        Failure,
-    > {
+    ) -> Queued<impl Future<Output = LocalAnswer<R::Value, R::Error>> + Send + use<C, A, R>> {
         let (to, answer) = oneshot::channel();
         let conditions = Conditions::call(terms.deadline(), terms.begin_attempt(Choice::local(node)));
         let call = (self.make)(self.arguments, Reply::local(to));

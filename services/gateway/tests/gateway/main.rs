@@ -15,6 +15,7 @@ mod access;
 mod agreement;
 mod catalog;
 mod codecs;
+mod deferred;
 mod disclosure;
 mod gopherpipe;
 mod graphql;

@@ -47,7 +47,7 @@ pub(crate) fn server(settings: Settings) -> Server<PresenceOwnerContract, Presen
 }
 
 impl PresenceState {
-    async fn load(&mut self, cx: &Context) -> Result<(), Error> {
+    fn load(&mut self, cx: &Context) -> Result<(), Error> {
         let (kind, name) = match cx.key().strip_prefix(AWARENESS_PREFIX) {
             Some(name) => (Kind::Awareness, name),
             None => (Kind::Presence, cx.key().strip_prefix(PRESENCE_PREFIX).unwrap_or_default()),
