@@ -3,6 +3,9 @@
 #[doc = include_str!("../../README.md")]
 mod readme {}
 
+#[doc = include_str!("../../docs/guides/actors.md")]
+mod actors {}
+
 #[doc = include_str!("../../docs/guides/calls.md")]
 mod calls {}
 

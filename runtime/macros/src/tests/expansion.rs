@@ -57,8 +57,8 @@ fn the_crate_qmesh_itself_can_have_contracts() {
 fn everything_generated_has_the_visibility_of_the_trait() {
     let expansion =
         expand(r#"name = "c""#, "pub(crate) trait Clock { async fn now(&self, zone: String) -> u64; }");
-    // The trait, five generated types, and five generated functions.
-    assert_eq!(expansion.matches("pub(crate) ").count(), 1 + 5 + 5, "{expansion}");
+    // The trait, five generated types, and eight generated functions.
+    assert_eq!(expansion.matches("pub(crate) ").count(), 1 + 5 + 8, "{expansion}");
     assert_eq!(expansion.matches("pub ").count(), 0, "{expansion}");
     let private = expand(r#"name = "c""#, "trait Clock { async fn now(&self, zone: String) -> u64; }");
     assert!(!private.contains("pub"), "{private}");

@@ -43,13 +43,16 @@ pub(crate) fn expiring_token(lifetime: Duration) -> String {
         .unwrap()
 }
 
-pub(crate) fn gateway() -> Gateway {
+pub(crate) fn gateway_without_rules() -> Gateway {
     let keys = json!({"keys": [{"kty": "oct", "k": data_encoding::BASE64URL_NOPAD.encode(SIGNING_KEY)}]});
     let callers = Callers::new().tokens(&format!("reader {TOKEN}")).unwrap();
-    let callers = callers.jwt(&keys.to_string(), "test", "test").unwrap();
+    Gateway::new(callers.jwt(&keys.to_string(), "test", "test").unwrap()).trust_loopback()
+}
+
+pub(crate) fn gateway() -> Gateway {
     let rules = Rules::new().allow(["client/reader"], ["test.Board/total", "test.Board/who"]).unwrap();
     let rules = rules.allow(["client/writer"], ["test.Board/total", "test.Board/note"]).unwrap();
-    Gateway::new(callers).trust_loopback().authorize_by(rules)
+    gateway_without_rules().authorize_by(rules)
 }
 
 pub(super) fn board(name: &str, internals: &Arc<Internals>) -> Server<BoardContract, Instance> {

@@ -14,7 +14,7 @@ use tokio::{
 use super::harness::{Harness, TCP, call, proceed, rest, with_timeout};
 use crate::{
     fixture::{eventually, open_gateway},
-    graphql::harness::{expiring_token, gateway},
+    graphql::harness::{expiring_token, gateway_without_rules},
 };
 
 const WS: &str = "ws://127.0.0.1:0";
@@ -90,7 +90,8 @@ async fn an_unauthenticated_peer_gets_an_error_and_loses_its_session() {
 
 #[tokio::test]
 async fn an_expired_token_ends_streams_and_then_the_session() {
-    let harness = Harness::start(gateway().authorize_by(allow("client/writer", &["*"])), &[WS]).await;
+    let gateway = gateway_without_rules().authorize_by(allow("client/writer", &["*"]));
+    let harness = Harness::start(gateway, &[WS]).await;
     let peer = harness.peer_at(0, Dialer::new().token(expiring_token(Duration::from_secs(3)))).await;
     // `proceed` starts a streaming call, and `rest` reads its remaining items and its final error.
     let mut stream = proceed(&peer, "tests.Probe.Endless", Value::Null).await;
