@@ -89,10 +89,12 @@ mod tests {
 
     use super::*;
 
+    type Block = Box<dyn FnOnce() + Send>;
+
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn the_node_runtime_continues_while_a_function_or_a_destructor_blocks() {
         let node = Runtimes::current().unwrap().unwrap().node().clone();
-        let ways: [fn(Box<dyn FnOnce() + Send>); 2] =
+        let ways: [fn(Block); 2] =
             [|block| call(block), |block| drop(UserValue::new(DropGuard::new(block, |block| block())))];
         for way in ways {
             let ((release, released), (report, reported)) = (mpsc::sync_channel(1), oneshot::channel());
