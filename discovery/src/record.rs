@@ -70,6 +70,21 @@ pub struct Announcement {
     pub unready: Vec<UnreadyService>,
 }
 
+#[cfg(test)]
+impl Announcement {
+    /// A ready node without addresses or services.
+    pub(crate) const fn ready() -> Self {
+        Self {
+            state: NodeState::Ready,
+            addresses: Vec::new(),
+            zone: None,
+            services: Vec::new(),
+            is_stalled: false,
+            unready: Vec::new(),
+        }
+    }
+}
+
 /// A node's decoded and verified record. It was signed by the key from which the node's id derives, and its
 /// certificate belongs to this mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -110,7 +110,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        Announcement, NodeState,
+        Announcement,
         now::Now,
         record::{Order, Sealed},
     };
@@ -120,14 +120,7 @@ mod tests {
     /// A filter for the first of `nodes`, which has verified the records of the others.
     fn filter_with(nodes: &[Credentials]) -> Filter {
         let mut filter = Filter::new(nodes[0].clone(), 100);
-        let announcement = Announcement {
-            state: NodeState::Ready,
-            addresses: Vec::new(),
-            zone: None,
-            services: Vec::new(),
-            is_stalled: false,
-            unready: Vec::new(),
-        };
+        let announcement = Announcement::ready();
         let order = Order { incarnation: 1, generation: 1, version: 1 };
         for node in &nodes[1..] {
             let sealed = Sealed::seal(node, order, &announcement).unwrap();

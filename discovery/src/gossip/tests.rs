@@ -6,7 +6,7 @@ use qmesh_transport::{Authority, Identity};
 use tokio::time::Instant;
 
 use super::*;
-use crate::{Announcement, NodeState, record::Order};
+use crate::{Announcement, record::Order};
 
 /// A carrier (the transport of gossip messages) that drops every message.
 struct NullCarrier;
@@ -42,14 +42,7 @@ fn fixture_with(carrier: Arc<dyn Carrier>) -> Fixture {
 impl Fixture {
     /// Signs a record of this node.
     fn seal(&self, generation: u64, version: u64) -> Sealed {
-        let announcement = Announcement {
-            state: NodeState::Ready,
-            addresses: Vec::new(),
-            zone: None,
-            services: Vec::new(),
-            is_stalled: false,
-            unready: Vec::new(),
-        };
+        let announcement = Announcement::ready();
         Sealed::seal(&self.credentials, Order { incarnation: 1, generation, version }, &announcement).unwrap()
     }
 

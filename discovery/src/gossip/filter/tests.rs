@@ -4,7 +4,7 @@ use qmesh_transport::{Authority, Identity};
 
 use super::*;
 use crate::{
-    Announcement, NodeState,
+    Announcement,
     record::{Order, Sealed},
 };
 
@@ -29,14 +29,7 @@ fn now() -> Now {
 
 /// Signs a record for the node with these credentials.
 fn seal(credentials: &Credentials, generation: u64, version: u64) -> Sealed {
-    let announcement = Announcement {
-        state: NodeState::Ready,
-        addresses: Vec::new(),
-        zone: None,
-        services: Vec::new(),
-        is_stalled: false,
-        unready: Vec::new(),
-    };
+    let announcement = Announcement::ready();
     Sealed::seal(credentials, Order { incarnation: 1, generation, version }, &announcement).unwrap()
 }
 
