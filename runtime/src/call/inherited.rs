@@ -641,7 +641,7 @@ impl Terms {
             let detail = "the deadline of the handler's own call has passed";
             return Err(Failure::not_sent(Reason::DeadlineExceeded, detail));
         }
-        // Nobody retries a job, so the retries of its calls cannot multiply.
+        // A job has no caller that retries it, so each of its calls gets its own retry budget.
         let shares_retries = handler().is_none_or(|handler| !handler.method.is_job());
         let retries = retries.unwrap_or(if shares_retries { u32::MAX } else { config.call_retries });
         Ok(Self {

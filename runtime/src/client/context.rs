@@ -24,7 +24,7 @@ impl Context {
 
 impl WarmUp {
     /// Returns a client for any service in the mesh. Calls to the service that is warming up go to its
-    /// instances on other nodes. One-way sends without a key go to this instance, and run once it is ready.
+    /// instances on other nodes. If there is none, one-way sends without a key wait in this instance's queue.
     #[must_use]
     pub fn client<T: ServiceClient>(&self) -> T {
         client_of(&self.host, T::Contract::NAME)

@@ -1,9 +1,9 @@
-//! Tells at compile time whether a type is a `Result`, whatever its name.
+//! Checks at compile time whether a type is a `Result`, including through an alias.
 
 use std::{marker::PhantomData, sync::Arc};
 
-/// Has the constant `IS_RESULT` for every concrete type. An inherent constant takes precedence over that of
-/// [`NotAResult`].
+/// `ResultProbe::<T>::IS_RESULT` is `true` if `T` is a `Result`. The inherent constants below take precedence over the
+/// default in [`NotAResult`].
 #[derive(Debug)]
 pub struct ResultProbe<T>(PhantomData<T>);
 

@@ -20,7 +20,7 @@ async fn traced(kind: Kind) -> (Stage, Spans) {
     (stage, spans)
 }
 
-/// The spans of the one trace, without those of queues and handlers.
+/// Lists the trace's spans, except the queue and handler spans.
 fn turns(spans: &Spans) -> Vec<String> {
     spans.tree().into_iter().filter(|line| line.contains("tests.Actor/")).collect()
 }

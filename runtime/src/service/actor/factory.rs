@@ -114,7 +114,7 @@ impl FactoryFailure {
         }
     }
 
-    /// The message for events and callers. That of a panic may quote data, so only the log of panics has it.
+    /// The message for events and callers. It omits a panic's message, which may contain user data.
     pub(crate) fn to_members(&self) -> String {
         match self {
             Self::Error(why) => why.clone(),

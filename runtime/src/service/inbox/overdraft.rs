@@ -1,7 +1,7 @@
 //! Admits an actor's one-way sends to itself without a slot. They could wait for one forever, because only that actor
 //! frees slots.
 //!
-//! Whoever finishes a call releases a slot, without knowing whether it had one. So an overdrawn send carries a guard that
+//! Every finished call releases a slot, even if it did not hold one. So an overdrawn send carries a guard that
 //! takes one slot back when the send is dropped.
 
 use std::sync::{
